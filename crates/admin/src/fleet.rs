@@ -11,9 +11,6 @@ use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use std::collections::BTreeMap;
 
-pub const DISK_HINT: &str =
-    "Make room, add a node, or raise the limit with ALTER CLUSTER SET disk_limit_percent.";
-
 /// Asks all nodes at once.
 pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observations {
     survey(context, map).await.0

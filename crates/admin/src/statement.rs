@@ -2,6 +2,7 @@
 
 use super::context::AdminContext;
 use super::fleet;
+use super::permission::Permission;
 use super::result::{Column, StatementResult};
 use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
@@ -16,17 +17,24 @@ use tokio::sync::mpsc;
 pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Begins the warning of a result that no majority has confirmed.
 pub const STALE_MAP: &str = "no leader could be reached";
-/// Notices that may wait to be sent to one client.
-pub const NOTICE_QUEUE: usize = 16;
 
 #[async_trait::async_trait]
 pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.
-    fn columns(&self) -> &'static [Column];
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    /// For a statement whose forms differ in what they need, or that depends on the caller's name.
+    fn permission(&self, of_spec: Permission, _caller: &str) -> Permission {
+        of_spec
+    }
+
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError>;
 }
 
-/// The connection that a statement runs in.
+/// What a statement runs in. Only [`crate::execute`] makes one.
+#[non_exhaustive]
 pub struct StatementContext {
     pub context: Arc<dyn AdminContext>,
     pub user: String,
@@ -37,12 +45,6 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
-    /// For what the daemon does by itself. Nobody reads the notices.
-    pub fn of_daemon(context: Arc<dyn AdminContext>, user: &str) -> StatementContext {
-        let (user, notices) = (user.to_owned(), mpsc::channel(1).0);
-        StatementContext { context, user, role: OperatorRole::Admin, file_user: String::new(), notices }
-    }
-
     /// The map after a read barrier. Without a leader, warns and returns the local map.
     pub async fn fresh_map(&self) -> Arc<PartitionMap> {
         self.catch_up_or_warn().await;
@@ -91,25 +93,16 @@ impl StatementContext {
         Layout::of(map, &fleet::observe(self.context.as_ref(), map).await)
     }
 
-    /// Proposes a command and writes the audit log line. `what` must not contain secrets.
-    pub async fn propose(&self, what: &str, command: Command) -> Result<CommandResult, SqlError> {
-        let result = match self.context.propose(command).await {
+    pub async fn propose(&self, command: Command) -> Result<CommandResult, SqlError> {
+        match self.context.propose(command).await {
             Ok(applied) => Ok(applied),
             Err(error) => Err(self.explain(error).await),
-        };
-        match &result {
-            Ok(_) => tracing::info!(user = %self.user, order = %what, "admin order carried out"),
-            Err(e) => {
-                tracing::info!(user = %self.user, order = %what, code = e.code, reason = %e.message, "admin order refused");
-            }
         }
-        result
     }
 
     /// Proposes a command that starts an operation. An idempotency key starts at most one.
     pub async fn propose_once(
         &self,
-        what: &str,
         key: Option<&String>,
         command: Command,
     ) -> Result<CommandResult, SqlError> {
@@ -117,7 +110,7 @@ impl StatementContext {
             Some(key) => Command::Keyed { key: key.clone(), command: Box::new(command) },
             None => command,
         };
-        self.propose(what, command).await
+        self.propose(command).await
     }
 
     pub async fn notice(&self, message: String) {
@@ -130,11 +123,11 @@ impl StatementContext {
 
     pub async fn warn_of(&self, mismatches: impl IntoIterator<Item = CollationMismatch>) {
         for mismatch in mismatches {
-            self.send_notice(SqlError::warning(mismatch.to_string()).hint(mismatch.hint())).await;
+            self.send_notice(SqlError::from(&mismatch)).await;
         }
     }
 
-    async fn send_notice(&self, notice: SqlError) {
+    pub async fn send_notice(&self, notice: SqlError) {
         // Fails only if the client has disconnected.
         let _ = self.notices.send(notice).await;
     }

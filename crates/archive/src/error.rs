@@ -1,6 +1,6 @@
 //! What can go wrong with an archive, and what to do then.
 
-use quorate_model::Lsn;
+use quorate_model::{Lsn, SqlError};
 use std::path::{Path, PathBuf};
 
 pub type ArchiveResult<T> = Result<T, ArchiveError>;
@@ -81,5 +81,21 @@ pub(crate) async fn joined<T>(task: tokio::task::JoinHandle<T>) -> T {
         Ok(value) => value,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+impl From<ArchiveError> for SqlError {
+    fn from(error: ArchiveError) -> SqlError {
+        let (code, hint) = match error {
+            ArchiveError::NoKey(_) => (
+                SqlError::INVALID_VALUE,
+                "RECOVERY KEY must be the secret half of a key that archive_recovery_key named.",
+            ),
+            ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
+                (SqlError::IO, "Choose another point of SHOW RESTORE POINTS.")
+            }
+            _ => (SqlError::IO, "Check the address, the store and this node's credentials."),
+        };
+        SqlError::new(code, error.to_string()).hint(hint)
     }
 }

@@ -18,6 +18,7 @@ mod keeper;
 mod opening;
 mod primary;
 mod requests;
+pub mod restore_plan;
 mod restoring;
 mod schedule;
 mod service;

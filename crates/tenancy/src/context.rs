@@ -1,10 +1,10 @@
 //! What the parts of this crate share.
 
 use crate::errors::from_map;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_model::{
-    Command, CommandResult, Database, DatabaseId, Epoch, Facts, NodeId, PartitionMap, SqlError, tenants,
-};
+use quorate_fleet::Observations;
+use quorate_model::{Command, CommandResult, Database, DatabaseId, Epoch, PartitionMap, SqlError, tenants};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gates, SessionControl};
 use quorate_transport::Peers;
@@ -12,25 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-#[async_trait::async_trait]
-pub trait Placer: Send + Sync + 'static {
-    /// The nodes of a new database, the primary's first, and its first facts. For `needs` see
-    /// [`quorate_model::needs`].
-    async fn place(
-        &self,
-        server: &str,
-        name: &str,
-        needs: Vec<String>,
-        template: Option<DatabaseId>,
-    ) -> Result<(Vec<NodeId>, Facts), SqlError>;
-}
+pub type Observe = Box<dyn Fn(Arc<PartitionMap>) -> BoxFuture<'static, Observations> + Send + Sync>;
 
 pub struct TenancyParts {
     pub map: MapHandle,
     pub peers: Arc<Peers>,
     pub gates: Arc<Gates>,
     pub sessions: SessionControl,
-    pub placer: Arc<dyn Placer>,
+    /// Asks the nodes for their load.
+    pub observe: Observe,
 }
 
 pub struct Tenancy {

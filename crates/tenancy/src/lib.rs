@@ -24,7 +24,7 @@ mod requests;
 mod roles;
 mod service;
 
-pub use context::{Placer, TenancyParts};
+pub use context::TenancyParts;
 pub use quorate_model::SqlError as Told;
 
 use context::Tenancy;

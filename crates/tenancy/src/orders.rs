@@ -6,13 +6,14 @@ use crate::listing::Description;
 use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
 use postgres_protocol::escape::escape_identifier;
 use quorate_clock::unix_ms;
+use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::needs::NEEDS;
 use quorate_model::tenants::{
     BY_TENANT, IS_NEW, OPTION_PREFIX, REFUSED_BY_POSTGRES, SERVER_DATABASE, TEMPLATE,
 };
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseId, OperationId, OperationState, PartitionMap, Phase, Server,
-    SqlError, TenantCommand,
+    Command, CommandResult, Database, DatabaseId, DatabaseName, Facts, OperationId, OperationState,
+    PartitionMap, Phase, Server, SqlError, TenantCommand,
 };
 use quorate_proxy::SessionFilter;
 use quorate_proxy::sql::server::DatabaseOrder;
@@ -172,8 +173,14 @@ impl OrderRun<'_> {
             facts.insert(TEMPLATE.to_owned(), source.0.to_string());
             template = Some(source);
         }
-        let (placement, mut first) =
-            self.tenancy.parts.placer.place(&server, name, needs.clone(), template).await?;
+        let (map, full_name) =
+            (self.tenancy.map(), DatabaseName { server: server.clone(), database: name.to_owned() });
+        let seen = (self.tenancy.parts.observe)(map.clone()).await;
+        let special = SpecialNeeds { needs: needs.clone(), template, restored: None };
+        let Placement { nodes: placement, facts: mut first, warnings } =
+            Layout::of(&map, &seen).place_database(&full_name, &Facts::new(), &special)?;
+        // Only an operator can act on them.
+        warnings.iter().for_each(|mismatch| tracing::warn!("{mismatch}"));
         let major = quorate_model::postgres::major_in(&first).unwrap_or_default();
         let libraries =
             BTreeSet::from_iter(placement.iter().filter_map(|node| map.node_collations(*node, major)));

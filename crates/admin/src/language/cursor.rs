@@ -1,22 +1,9 @@
 //! A cursor over the tokens of one statement. Its errors give the position and the expected input.
 
 use super::lexer::{AdminToken, Lexeme};
-use super::suggest::closest;
 use quorate_model::operation::MAX_KEY;
-use quorate_model::{OperationId, ReplicaId, SqlError};
-
-/// `server.database`
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DatabaseName {
-    pub server: String,
-    pub database: String,
-}
-
-impl std::fmt::Display for DatabaseName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}.{}", self.server, self.database)
-    }
-}
+use quorate_model::suggest::closest;
+use quorate_model::{DatabaseName, OperationId, ReplicaId, SqlError};
 
 pub struct TokenCursor<'a> {
     lexemes: &'a [Lexeme],

@@ -3,4 +3,3 @@
 pub mod cursor;
 pub mod lexer;
 pub mod quote;
-pub mod suggest;

@@ -1,14 +1,15 @@
 //! Parses a query into statements. The parser is hand-written so that errors have a position and a
 //! suggestion. The whole query is parsed before any statement runs.
 
+use crate::audit::recorded_text;
 use crate::language::cursor::{TokenCursor, not_sql};
 use crate::language::lexer::{self, AdminToken, Lexeme};
-use crate::permission::{Permission, recorded_text};
+use crate::permission::Permission;
+use crate::result::Column;
 use crate::statement::AdminStatement;
-use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, settings};
+use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, driver_settings};
 use quorate_model::SqlError;
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 
 /// Statements per query.
@@ -16,17 +17,21 @@ pub const MAX_STATEMENTS: usize = 64;
 
 #[derive(Clone, Debug)]
 pub struct ParsedStatement {
-    statement: Arc<dyn AdminStatement>,
-    pub permission: Permission,
-    /// As it is recorded.
+    pub(crate) statement: Arc<dyn AdminStatement>,
+    of_spec: Permission,
+    /// For the audit record.
     pub text: String,
 }
 
-impl Deref for ParsedStatement {
-    type Target = dyn AdminStatement;
+impl ParsedStatement {
+    pub fn columns(&self) -> &'static [Column] {
+        self.statement.columns()
+    }
 
-    fn deref(&self) -> &Self::Target {
-        self.statement.as_ref()
+    pub fn permission(&self, caller: &str) -> Permission {
+        let permission = self.statement.permission(self.of_spec, caller);
+        let is_show = self.text.split(' ').next().is_some_and(|word| word.eq_ignore_ascii_case("show"));
+        Permission { is_audited: permission.is_audited && !is_show, ..permission }
     }
 }
 
@@ -44,13 +49,13 @@ pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatem
         return Err(SqlError::too_large(format!("a query holds at most {MAX_STATEMENTS} statements")));
     }
     let parsed = |lexemes| {
-        let statement = parse_one(table, TokenCursor::new(lexemes)).map_err(|error| {
+        let (statement, of_spec) = parse_one(table, TokenCursor::new(lexemes)).map_err(|error| {
             match parse_one(PGBOUNCER_STATEMENTS, TokenCursor::new(lexemes)) {
                 Ok(_) => error.hint("That is a statement of the database pgbouncer, on this same port."),
                 Err(_) => error,
             }
         })?;
-        Ok(ParsedStatement { statement, permission: Permission::of(lexemes), text: recorded_text(lexemes) })
+        Ok(ParsedStatement { statement, of_spec, text: recorded_text(lexemes) })
     };
     statements.into_iter().map(parsed).collect()
 }
@@ -58,22 +63,25 @@ pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatem
 fn parse_one(
     table: &[StatementSpec],
     mut cursor: TokenCursor<'_>,
-) -> Result<Arc<dyn AdminStatement>, SqlError> {
+) -> Result<(Arc<dyn AdminStatement>, Permission), SqlError> {
     let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {
         if let Some(spec) = candidates.iter().find(|s| s.words.len() == depth) {
             let statement = (spec.parse)(&mut cursor)?;
             cursor.end()?;
-            return Ok(statement);
+            return Ok((statement, spec.permission));
         }
         let word = cursor.peek_word().unwrap_or_default();
         let matching: Vec<&StatementSpec> =
             candidates.iter().copied().filter(|s| s.words[depth].eq_ignore_ascii_case(word)).collect();
         if matching.is_empty() {
             // Drivers also use SHOW, to read settings.
-            if depth == 1 && candidates.iter().all(|s| s.words[0] == "SHOW") && settings::is_known(word) {
-                return settings::parse(&mut cursor);
+            if depth == 1
+                && candidates.iter().all(|s| s.words[0] == "SHOW")
+                && driver_settings::is_known(word)
+            {
+                return Ok((driver_settings::parse(&mut cursor)?, Permission::VIEWER));
             }
             return Err(unknown_statement(&cursor, &candidates, depth));
         }

@@ -75,3 +75,26 @@ fn a_password_is_in_no_message() {
         assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
     }
 }
+
+#[test]
+fn only_what_changes_nothing_is_a_viewers() {
+    use quorate_model::OperatorRole::{Admin, Operator, Viewer};
+    for (statement, role, is_audited) in [
+        ("SHOW SESSIONS OF s", Viewer, false),
+        ("SHOW TOKENS", Admin, false),
+        ("EXPLAIN RESTORE s.d", Viewer, false),
+        ("EXPLAIN RESTORE s.d FROM ARCHIVE '/a'", Admin, true),
+        ("SHOW RESTORE POINTS FROM ARCHIVE '/a'", Admin, false),
+        ("REBALANCE NODE n1 DRY RUN", Viewer, false),
+        ("REBALANCE SERVER run", Operator, true),
+        ("UPGRADE NODE report KEEP", Operator, true),
+        ("UPGRADE NODE n1 REPORT", Operator, false),
+        ("CREATE SERVER s ADMIN u PASSWORD 'p'", Admin, true),
+        ("ALTER OPERATOR eve PASSWORD 'p'", Viewer, true),
+        ("ALTER OPERATOR eve ROLE admin PASSWORD 'p'", Admin, true),
+        ("ALTER OPERATOR bob PASSWORD 'p'", Admin, true),
+    ] {
+        let permission = parse(statement).unwrap()[0].permission("eve");
+        assert_eq!((permission.role, permission.is_audited), (role, is_audited), "{statement}");
+    }
+}

@@ -2,7 +2,8 @@
 
 use super::{StatementSpec, backups, fleet_settings, option, tls_rule};
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
 use quorate_model::{ClusterSetting, SqlError};
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
+    permission: Permission::ADMIN,
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
     help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover, \
         or one of SHOW FLEET or SHOW ARCHIVE, or the rule `tls`; RESET returns to the value from the nodes' files, or to the default",
@@ -60,16 +62,8 @@ struct AlterCluster {
 
 #[async_trait::async_trait]
 impl AdminStatement for AlterCluster {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let what = match self.value {
-            Some(value) => format!("alter cluster set {} = {value}", self.setting.name()),
-            None => format!("alter cluster reset {}", self.setting.name()),
-        };
-        session.propose(&what, self.setting.alter(self.value, session.context.now_ms())).await?;
+        session.propose(self.setting.alter(self.value, session.context.now_ms())).await?;
         session
             .notice("the change is applied in the background; SHOW CLUSTER shows what is pending".to_owned())
             .await;

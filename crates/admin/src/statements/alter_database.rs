@@ -2,18 +2,21 @@
 
 use super::objective::{self, SetObjective};
 use super::refresh_collation::RefreshCollation;
-use super::{StatementSpec, backups, lookup, option};
-use crate::language::cursor::{DatabaseName, TokenCursor};
-use crate::result::{Column, StatementResult};
+use super::{StatementSpec, backups, option};
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
 use quorate_model::{
-    Command, Commits, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads, SqlError,
+    Command, Commits, DatabaseName, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads,
+    SqlError, lookup,
 };
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
         or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20, \
         or archive = 's3://…' | 'none'; ALTER DATABASE s.d RESET archive; \
@@ -95,10 +98,6 @@ struct AlterDatabase {
 
 #[async_trait::async_trait]
 impl AdminStatement for AlterDatabase {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         lookup::database(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetOption {
@@ -106,7 +105,7 @@ impl AdminStatement for AlterDatabase {
             name: self.name.database.clone(),
             option: self.option,
         };
-        session.propose(&format!("alter database {} set {}", self.name, self.option), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("ALTER DATABASE"))
     }
 }

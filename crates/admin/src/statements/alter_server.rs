@@ -2,17 +2,19 @@
 
 use super::objective::{self, SetObjective};
 use super::passwords::{Password, SetServerPassword};
-use super::{StatementSpec, backups, lookup, max_databases, option, tls_rule};
+use super::{StatementSpec, backups, max_databases, option, tls_rule};
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
-use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption, SqlError};
+use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption, SqlError, lookup};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
+    permission: Permission::ADMIN,
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
         or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…', \
         or tls = 'optional' | 'remote' | 'required' | 'bound', or max_databases = 32, or archive = 's3://…' | 'none'; \
@@ -101,14 +103,10 @@ struct AlterServer {
 
 #[async_trait::async_trait]
 impl AdminStatement for AlterServer {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         lookup::server(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetServerOption { server: self.name.clone(), option: self.option.clone() };
-        session.propose(&format!("alter server {} set {}", self.name, self.option), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("ALTER SERVER"))
     }
 }

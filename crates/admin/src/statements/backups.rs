@@ -12,4 +12,4 @@ pub use errands::{BACKUP, CREATE_POINT, VERIFY};
 pub use restore::{EXPLAIN, RESTORE, RESTORE_DROPPED, UNDO, recover_from_archive};
 pub use show_backups::SPEC as SHOW_BACKUPS;
 pub use show_points::SPEC as SHOW_POINTS;
-pub use source::{of_dropped, unstored_logs, warn_of_unstored};
+pub use source::{unstored_logs, warn_of_unstored};

@@ -1,6 +1,7 @@
 //! `CANCEL OPERATION`: rolls back a running operation.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::{Command, OperationId, SqlError};
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CANCEL", "OPERATION"],
+    permission: Permission::OPERATOR,
     syntax: "CANCEL OPERATION id",
     help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions",
     example: "CANCEL OPERATION op7",
@@ -32,7 +34,7 @@ impl AdminStatement for CancelOperation {
             because: None,
             now_ms: session.context.now_ms(),
         };
-        let applied = session.propose(&format!("cancel operation {}", self.id), command).await?;
+        let applied = session.propose(command).await?;
         session.operation_started("CANCEL OPERATION", applied).await
     }
 }

@@ -4,6 +4,7 @@ use super::StatementSpec;
 use crate::checks::{NodeFindings, judge};
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection};
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{NodeId, SqlError};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CHECK", "CLUSTER"],
+    permission: Permission::VIEWER,
     syntax: "CHECK CLUSTER",
     help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups and versions",
     example: "CHECK CLUSTER",

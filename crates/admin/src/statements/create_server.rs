@@ -2,13 +2,15 @@
 
 use super::StatementSpec;
 use super::passwords::Password;
-use crate::result::{Column, StatementResult};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "SERVER"],
+    permission: Permission::ADMIN,
     syntax: "CREATE SERVER s ADMIN u PASSWORD 'p'",
     help: "creates a logical server (tenant) and its administrator's login",
     example: "CREATE SERVER shop ADMIN alice PASSWORD 'secret'",
@@ -30,14 +32,10 @@ struct CreateServer {
 
 #[async_trait::async_trait]
 impl AdminStatement for CreateServer {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let verifier = self.password.verifier(session).0;
         let command = Command::CreateServer { name: self.name.clone(), admin: self.admin.clone(), verifier };
-        session.propose(&format!("create server {}", self.name), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("CREATE SERVER"))
     }
 }

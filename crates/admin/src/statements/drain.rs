@@ -1,18 +1,20 @@
 //! `CAN STOP NODE`, `DRAIN NODE` and `UNDRAIN NODE`. The map's leader carries a drain out, so it goes on without the
 //! session.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_fleet::Layout;
-use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError};
+use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub const CAN_STOP: StatementSpec = StatementSpec {
     words: &["CAN", "STOP", "NODE"],
+    permission: Permission::VIEWER,
     syntax: "CAN STOP NODE node",
     help: "fails with the reasons unless every database and the map can do without the node now",
     example: "CAN STOP NODE n3",
@@ -21,6 +23,7 @@ pub const CAN_STOP: StatementSpec = StatementSpec {
 
 pub const DRAIN: StatementSpec = StatementSpec {
     words: &["DRAIN", "NODE"],
+    permission: Permission::OPERATOR,
     syntax: "DRAIN NODE node FOR RESTART | EMPTY [DEADLINE '1h'] [REASON 'why'] [NOWAIT]",
     help: "takes the primaries or all replicas off a node, with a notice for each step",
     example: "DRAIN NODE n3 FOR RESTART DEADLINE '20m'",
@@ -29,6 +32,7 @@ pub const DRAIN: StatementSpec = StatementSpec {
 
 pub const UNDRAIN: StatementSpec = StatementSpec {
     words: &["UNDRAIN", "NODE"],
+    permission: Permission::OPERATOR,
     syntax: "UNDRAIN NODE node",
     help: "ends a drain: moves under way are taken back, and the node's primaries return",
     example: "UNDRAIN NODE n3",
@@ -135,7 +139,7 @@ impl AdminStatement for DrainNode {
             let checked_beside = map.fleet.drains.keys().copied().collect();
             let command =
                 Command::Fleet(FleetCommand::BeginDrain { node, goal: self.goal, until_ms, checked_beside });
-            session.propose(&format!("drain node {name}: {}", self.goal.name()), command).await?;
+            session.propose(command).await?;
         }
         let sentence = match self.waits {
             true => self.wait(session, node).await?,
@@ -229,10 +233,6 @@ struct Undrain {
 
 #[async_trait::async_trait]
 impl AdminStatement for Undrain {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
         let node = lookup::node(&map, name)?.id;
@@ -241,7 +241,7 @@ impl AdminStatement for Undrain {
             None => format!("{name} is not drained"),
             Some(goal) => {
                 let end = FleetCommand::EndDrain { node, lapsed_ms: None, now_ms: session.context.now_ms() };
-                session.propose(&format!("undrain node {name}"), Command::Fleet(end)).await?;
+                session.propose(Command::Fleet(end)).await?;
                 match goal {
                     DrainGoal::Restart => {
                         format!("{name} is undrained; the primaries that it had return")

@@ -1,14 +1,15 @@
 //! `DROP DATABASE`: ends its sessions and stops every replica.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, SqlError, TenantCommand};
+use quorate_model::{Command, DatabaseName, SqlError, TenantCommand, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "DROP DATABASE s.d [PURGE] [KEY 'k']",
     help: "ends the database's sessions and sets its data aside for UNDROP DATABASE; PURGE deletes it at once, and its backups",
     example: "DROP DATABASE shop.app",
@@ -50,8 +51,7 @@ impl AdminStatement for DropDatabase {
         } else {
             Command::DropDatabase { server, name, now_ms }
         };
-        let what = format!("drop database {}", self.name);
-        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let applied = session.propose_once(self.key.as_ref(), command).await?;
         if is_kept {
             let name = &self.name;
             session

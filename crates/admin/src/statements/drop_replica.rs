@@ -1,14 +1,15 @@
 //! `DROP REPLICA`: deletes a quarantined replica. The coordinator manages all others.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
-use crate::result::{Column, StatementResult};
+use super::StatementSpec;
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, DatabaseChange, ReplicaId, SqlError};
+use quorate_model::{Command, CommandError, DatabaseChange, DatabaseName, ReplicaId, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "REPLICA"],
+    permission: Permission::ADMIN,
     syntax: "DROP REPLICA s.d r5",
     help: "deletes a replica that a forced recovery quarantined",
     example: "DROP REPLICA shop.app r5",
@@ -23,10 +24,6 @@ struct DropReplica {
 
 #[async_trait::async_trait]
 impl AdminStatement for DropReplica {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // The coordinator may change the record concurrently, so a conflict is retried.
         for _ in 1..TRIES {
@@ -54,7 +51,7 @@ impl DropReplica {
         }
         let change = DatabaseChange::DropReplica { replica: self.replica };
         let command = Command::Reconfigure { database: database.id, version: database.version, change };
-        session.propose(&format!("drop replica {} of {}", self.replica, self.name), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("DROP REPLICA"))
     }
 }

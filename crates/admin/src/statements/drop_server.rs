@@ -1,14 +1,16 @@
 //! `DROP SERVER`: removes a tenant that has no databases left.
 
-use super::{StatementSpec, backups, lookup};
-use crate::result::{Column, StatementResult};
+use super::{StatementSpec, backups};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::unstored_end::UnstoredEnd;
-use quorate_model::{Command, CommandError, PartitionMap, SqlError};
+use quorate_model::{Command, CommandError, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "SERVER"],
+    permission: Permission::ADMIN,
     syntax: "DROP SERVER s",
     help: "removes a logical server that has no databases, with its roles and the data of its dropped databases, but not their backups",
     example: "DROP SERVER shop",
@@ -22,10 +24,6 @@ struct DropServer {
 
 #[async_trait::async_trait]
 impl AdminStatement for DropServer {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let server = lookup::server(&map, &self.name)?;
@@ -52,7 +50,7 @@ impl AdminStatement for DropServer {
             )));
         }
         let command = Command::DropServer { name: self.name.clone() };
-        session.propose(&format!("drop server {}", self.name), command).await?;
+        session.propose(command).await?;
         if let Some(purged) = super::dropped::names(&map, |kept| kept.record.server == server) {
             session
                 .notice(format!(

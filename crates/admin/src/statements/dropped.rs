@@ -1,19 +1,24 @@
 //! `SHOW DROPPED`, `UNDROP DATABASE` and `PURGE DATABASE`.
 
 use super::set_aside::{wait_until_back, wait_until_set_aside};
-use super::{StatementSpec, backups, lookup};
-use crate::language::cursor::{DatabaseName, TokenCursor};
+use super::{StatementSpec, backups};
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
+use quorate_backup::restore_plan::of_dropped;
 use quorate_fleet::{FleetSetting, FleetSettings};
 use quorate_model::backups::REPLACED;
 use quorate_model::tenants::DroppedDatabase;
-use quorate_model::{BackupCommand, Command, DatabaseId, PartitionMap, SqlError, TenantCommand};
+use quorate_model::{
+    BackupCommand, Command, DatabaseId, DatabaseName, PartitionMap, SqlError, TenantCommand, lookup,
+};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "DROPPED"],
+    permission: Permission::VIEWER,
     syntax: "SHOW DROPPED",
     help: "lists the dropped databases whose data is kept, the latest first",
     example: "SHOW DROPPED",
@@ -22,6 +27,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const UNDROP: StatementSpec = StatementSpec {
     words: &["UNDROP", "DATABASE"],
+    permission: Permission::OPERATOR,
     syntax: "UNDROP DATABASE s.d [ID d7] [AS name]",
     help: "brings the last dropped database of that name back, or the one with that id, and waits until it takes logins",
     example: "UNDROP DATABASE shop.app AS app_before",
@@ -38,6 +44,7 @@ pub const UNDROP: StatementSpec = StatementSpec {
 
 pub const PURGE: StatementSpec = StatementSpec {
     words: &["PURGE", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "PURGE DATABASE s.d [ID d7] [KEEP BACKUPS]",
     help: "deletes the data and the backups of all dropped databases of that name, or of the one with that id",
     example: "PURGE DATABASE shop.app",
@@ -144,18 +151,13 @@ struct UndropDatabase {
 
 #[async_trait::async_trait]
 impl AdminStatement for UndropDatabase {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let database = self.choice.find(&*session.current_map().await?)?[0];
         wait_until_set_aside(session, database).await;
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
         let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
-        let what = format!("undrop database {}", self.choice.name);
-        session.propose(&what, command).await.map_err(|error| match &*error.code {
+        session.propose(command).await.map_err(|error| match &*error.code {
             SqlError::DUPLICATE_DATABASE => error.hint("Choose another name with AS."),
             _ => error,
         })?;
@@ -169,13 +171,9 @@ struct PurgeDatabase(DroppedChoice, bool);
 
 #[async_trait::async_trait]
 impl AdminStatement for PurgeDatabase {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, what) = (session.current_map().await?, format!("purge database {}", self.0.name));
-        let mut archives = backups::of_dropped(&map, &self.0.name);
+        let map = session.current_map().await?;
+        let mut archives = of_dropped(&map, &self.0.name);
         archives.retain(|record| self.0.id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
         let (kept, name) = (self.0.find(&map), &self.0.name);
         let mut unstored = Vec::new();
@@ -194,13 +192,13 @@ impl AdminStatement for PurgeDatabase {
         if !archives.is_empty() {
             let (archives, now_ms) =
                 (archives.iter().map(|record| record.id).collect(), session.context.now_ms());
-            session.propose(&what, Command::Backup(BackupCommand::Delete { archives, now_ms })).await?;
+            session.propose(Command::Backup(BackupCommand::Delete { archives, now_ms })).await?;
             session
                 .notice("its backups are deleted too; SHOW BACKUPS lists them as purged meanwhile".to_owned())
                 .await;
         }
         if kept.is_ok() || archives.is_empty() {
-            session.propose(&what, Command::Tenant(TenantCommand::Purge(kept?))).await?;
+            session.propose(Command::Tenant(TenantCommand::Purge(kept?))).await?;
         }
         backups::warn_of_unstored(session, unstored).await;
         Ok(StatementResult::Done("PURGE DATABASE"))

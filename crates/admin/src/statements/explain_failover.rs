@@ -1,16 +1,17 @@
 //! `EXPLAIN FAILOVER`: which replica could become primary, and what prevents a failover.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{PartitionMap, ReplicaId, SqlError};
+use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SqlError, lookup};
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["EXPLAIN", "FAILOVER"],
+    permission: Permission::VIEWER,
     syntax: "EXPLAIN FAILOVER s.d",
     help: "shows which replica could become primary now, and what prevents a failover",
     example: "EXPLAIN FAILOVER shop.app",
@@ -66,7 +67,7 @@ fn row(map: &PartitionMap, row: explain::FailoverRow) -> ResultRow {
     let covers: Vec<String> = row.would_cover.iter().map(set).collect();
     vec![
         row.replica.to_string().into(),
-        lookup::node_name(map, row.node).into(),
+        map.name_of(row.node).into(),
         row.role.into(),
         row.state.into(),
         row.position.map(|p| format!("{} {}", p.epoch, p.lsn)).into(),

@@ -1,15 +1,16 @@
 //! `EXPLAIN PLACEMENT`: the rules of placement, and whether a database keeps them.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::RuleVerdict;
-use quorate_model::SqlError;
+use quorate_model::{DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["EXPLAIN", "PLACEMENT"],
+    permission: Permission::VIEWER,
     syntax: "EXPLAIN PLACEMENT s.d",
     help: "lists the rules of placement, whether the database keeps them, and why one cannot be mended",
     example: "EXPLAIN PLACEMENT shop.app",

@@ -1,6 +1,7 @@
 //! `FAILPOINT`, `SHOW FAILPOINTS`: for tests of coordinator failures, on nodes with failpoints enabled.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["FAILPOINT"],
+    permission: Permission::ADMIN,
     syntax: "FAILPOINT 'name' 'action'",
     // Not for operators: see `coordinator::failpoint`.
     help: "",
@@ -26,10 +28,6 @@ struct Failpoint {
 
 #[async_trait::async_trait]
 impl AdminStatement for Failpoint {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.context.failpoint(&self.name, &self.action).map_err(SqlError::wrong_state)?;
         Ok(StatementResult::Done("FAILPOINT"))
@@ -38,6 +36,7 @@ impl AdminStatement for Failpoint {
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "FAILPOINTS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW FAILPOINTS",
     help: "",
     example: "",

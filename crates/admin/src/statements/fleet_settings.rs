@@ -2,6 +2,7 @@
 
 use super::{StatementSpec, option};
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{BALANCE_MODE, FleetSetting, FleetSettings};
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "FLEET"],
+    permission: Permission::VIEWER,
     syntax: "SHOW FLEET",
     help: "lists the thresholds and budgets of placement and balancing, which ALTER CLUSTER changes",
     example: "SHOW FLEET",
@@ -58,14 +60,10 @@ struct AlterFleet {
 
 #[async_trait::async_trait]
 impl AdminStatement for AlterFleet {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, AlterFleet { name, value }) = (session.fresh_map().await, self);
         let command = Command::SetClusterSettings([((*name).to_owned(), value.clone())].into());
-        session.propose(&format!("alter cluster set {name} = '{value}'"), command).await?;
+        session.propose(command).await?;
         if *name == BALANCE_MODE && value != "automatic" && !map.fleet.plan.is_empty() {
             session.notice("the pending plan goes on; CANCEL REBALANCE drops it".to_owned()).await;
         }

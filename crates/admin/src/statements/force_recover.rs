@@ -1,15 +1,16 @@
 //! `FORCE RECOVER DATABASE`: promotes a reachable replica when too few are left to know which commits were
 //! acknowledged. `ACCEPT DATA LOSS` is mandatory to prevent accidents.
 
-use super::{StatementSpec, backups, lookup};
-use crate::language::cursor::DatabaseName;
+use super::{StatementSpec, backups};
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, SqlError};
+use quorate_model::{Command, DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["FORCE", "RECOVER", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "FORCE RECOVER DATABASE s.d ACCEPT DATA LOSS [CANDIDATE node] [KEY 'k']; \
         FORCE RECOVER DATABASE s.d FROM ARCHIVE ACCEPT DATA LOSS [KEY 'k']",
     help: "reopens a database that has lost its quorum; unreachable replicas are quarantined, and commits \
@@ -53,8 +54,7 @@ impl AdminStatement for ForceRecover {
             None => None,
         };
         let command = Command::BeginForceRecover { database, candidate, now_ms: session.context.now_ms() };
-        let what = format!("force recover database {} accepting data loss", self.name);
-        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let applied = session.propose_once(self.key.as_ref(), command).await?;
         session.operation_started("FORCE RECOVER", applied).await
     }
 }

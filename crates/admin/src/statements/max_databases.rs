@@ -1,11 +1,11 @@
 //! The option `max_databases` of `ALTER SERVER`.
 
-use super::{lookup, option};
+use super::option;
 use crate::fleet;
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, SqlError, TenantCommand};
+use quorate_model::{Command, SqlError, TenantCommand, lookup};
 use std::sync::Arc;
 
 /// Parses what follows the option's name.
@@ -28,16 +28,11 @@ struct SetMaxDatabases {
 
 #[async_trait::async_trait]
 impl AdminStatement for SetMaxDatabases {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, server) = (session.current_map().await?, self.server.clone());
         lookup::server(&map, &server)?;
-        let what = format!("alter server {server} max_databases");
         session
-            .propose(&what, Command::Tenant(TenantCommand::SetMaxDatabases { server, limit: self.limit }))
+            .propose(Command::Tenant(TenantCommand::SetMaxDatabases { server, limit: self.limit }))
             .await?;
         Ok(StatementResult::Done("ALTER SERVER"))
     }

@@ -6,9 +6,10 @@ mod alter_server;
 mod backups;
 mod cancel_operation;
 mod check_cluster;
-pub mod create_database;
+mod create_database;
 mod create_server;
 mod drain;
+pub mod driver_settings;
 mod drop_database;
 mod drop_replica;
 mod drop_server;
@@ -18,7 +19,6 @@ mod explain_placement;
 mod failpoint;
 mod fleet_settings;
 mod force_recover;
-mod lookup;
 mod max_databases;
 mod move_replica;
 mod objective;
@@ -33,7 +33,6 @@ mod remove_node;
 mod select;
 mod sessions;
 mod set_aside;
-pub mod settings;
 mod show_availability;
 mod show_balance;
 mod show_cluster;
@@ -64,6 +63,7 @@ mod wait_operation;
 
 use super::language::cursor::TokenCursor;
 use super::statement::AdminStatement;
+use crate::permission::Permission;
 use quorate_model::SqlError;
 use std::sync::Arc;
 
@@ -72,13 +72,29 @@ use std::sync::Arc;
 pub struct StatementSpec {
     /// The leading keywords.
     pub words: &'static [&'static str],
+    pub permission: Permission,
     pub syntax: &'static str,
     /// Empty for hidden statements: those for drivers and tests.
     pub help: &'static str,
     /// A valid statement. The reference shows it, and parses it to find the columns.
     pub example: &'static str,
     /// Parses what follows the keywords.
-    pub parse: fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>,
+    pub parse: Parse,
+}
+
+type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>;
+
+impl StatementSpec {
+    const fn for_drivers(words: &'static [&'static str], parse: Parse) -> StatementSpec {
+        StatementSpec {
+            words,
+            permission: Permission::VIEWER,
+            syntax: words[0],
+            help: "",
+            example: "",
+            parse,
+        }
+    }
 }
 
 /// The statement with these keywords.
@@ -170,10 +186,10 @@ pub const STATEMENTS: &[StatementSpec] = &[
     failpoint::SPEC,
     failpoint::SHOW,
     select::SPEC,
-    settings::SET,
-    settings::RESET,
-    settings::DISCARD,
-    settings::DEALLOCATE,
+    driver_settings::SET,
+    driver_settings::RESET,
+    driver_settings::DISCARD,
+    driver_settings::DEALLOCATE,
     transaction::BEGIN,
     transaction::START,
     transaction::COMMIT,
@@ -199,10 +215,10 @@ pub static PGBOUNCER_STATEMENTS: &[StatementSpec] = &[
     pgbouncer::RESUME,
     pgbouncer::RECONNECT,
     select::SPEC,
-    settings::SET,
-    settings::RESET,
-    settings::DISCARD,
-    settings::DEALLOCATE,
+    driver_settings::SET,
+    driver_settings::RESET,
+    driver_settings::DISCARD,
+    driver_settings::DEALLOCATE,
     transaction::BEGIN,
     transaction::COMMIT,
     transaction::ROLLBACK,

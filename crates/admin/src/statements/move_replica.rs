@@ -1,16 +1,16 @@
 //! `MOVE REPLICA`: builds a replica on another node, then drops the old one.
 
-use super::{StatementSpec, lookup};
-use crate::fleet;
-use crate::language::cursor::DatabaseName;
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
-use quorate_model::{Command, DatabaseId, NodeId, PartitionMap, SqlError};
+use quorate_model::{Command, DatabaseId, DatabaseName, NodeId, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["MOVE", "REPLICA"],
+    permission: Permission::OPERATOR,
     syntax: "MOVE REPLICA s.d FROM node TO node [KEY 'k']",
     help: "builds a replica on another node, then drops the one it replaces",
     example: "MOVE REPLICA shop.app FROM n1 TO n4",
@@ -54,8 +54,7 @@ impl AdminStatement for MoveReplica {
             session.warn_of(map.collation_mismatch(lookup::database(&map, &self.name)?, to)).await;
         }
         let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
-        let what = format!("move replica {}", self.name);
-        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let applied = session.propose_once(self.key.as_ref(), command).await?;
         // libpq expects the row count directly behind MOVE, and psql complains otherwise.
         session.operation_started("MOVE", applied).await
     }
@@ -80,7 +79,7 @@ impl MoveReplica {
         };
         let (code, hint) = match objection {
             Objection::Impaired => (SqlError::DISK_FULL, "SHOW NODES shows what is wrong with it."),
-            Objection::Disk => (SqlError::DISK_FULL, fleet::DISK_HINT),
+            Objection::Disk => (SqlError::DISK_FULL, quorate_fleet::DISK_HINT),
             Objection::Promise => (SqlError::LIMIT_REACHED, "SHOW NODES shows what each node promises."),
             Objection::Drained => (SqlError::WRONG_STATE, "UNDRAIN NODE opens it again."),
             // The map refuses the others.

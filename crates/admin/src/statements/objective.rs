@@ -1,13 +1,13 @@
 //! `SET (…)` and `RESET (…)` of the statements that change an objective, and what they have to say about it.
 
-use super::lookup;
-use crate::language::cursor::{DatabaseName, TokenCursor};
-use crate::result::{Column, StatementResult};
+use crate::language::cursor::TokenCursor;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::capacity::RESERVED_CONNECTIONS;
 use quorate_model::objective::{TIER, UNLIMITED};
 use quorate_model::{
-    ClusterSetting, Command, Database, Facts, ObjectiveOwner, PartitionMap, PoolMode, SqlError, Term,
+    ClusterSetting, Command, Database, DatabaseName, Facts, ObjectiveOwner, PartitionMap, PoolMode, SqlError,
+    Term, lookup,
 };
 use std::collections::BTreeSet;
 
@@ -86,10 +86,6 @@ pub struct SetObjective {
 
 #[async_trait::async_trait]
 impl AdminStatement for SetObjective {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let before = session.fresh_map().await;
         let (tag, name) = match &self.owner {
@@ -103,7 +99,7 @@ impl AdminStatement for SetObjective {
             }
         };
         let command = Command::SetObjective { owner: self.owner.clone(), changes: self.changes.clone() };
-        session.propose(&format!("{} {name} set {:?}", tag.to_lowercase(), self.changes), command).await?;
+        session.propose(command).await?;
         let after = session.fresh_map().await;
         let is_changed = |now: &&Database| {
             before.databases.get(&now.id).is_some_and(|old| before.objective(old) != after.objective(now))

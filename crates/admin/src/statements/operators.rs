@@ -3,6 +3,7 @@
 use super::StatementSpec;
 use super::passwords::Password;
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Operator;
@@ -13,6 +14,7 @@ const NAME: &str = "the name of an operator";
 
 pub const CREATE: StatementSpec = StatementSpec {
     words: &["CREATE", "OPERATOR"],
+    permission: Permission::ADMIN,
     syntax: "CREATE OPERATOR name ROLE viewer | operator | admin PASSWORD 'p'",
     help: "creates a login for the admin port of every node",
     example: "CREATE OPERATOR maria ROLE operator PASSWORD 'secret'",
@@ -27,6 +29,7 @@ pub const CREATE: StatementSpec = StatementSpec {
 
 pub const ALTER: StatementSpec = StatementSpec {
     words: &["ALTER", "OPERATOR"],
+    permission: Permission::ADMIN,
     syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p']",
     help: "changes an operator at once, and a new password ends their sessions at the next statement. Everybody may \
         change their own password",
@@ -44,6 +47,7 @@ pub const ALTER: StatementSpec = StatementSpec {
 
 pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "OPERATOR"],
+    permission: Permission::ADMIN,
     syntax: "DROP OPERATOR name",
     help: "removes an operator, whose sessions end at their next statement",
     example: "DROP OPERATOR maria",
@@ -52,6 +56,7 @@ pub const DROP: StatementSpec = StatementSpec {
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "OPERATORS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW OPERATORS",
     help: "lists who may log in to this admin port",
     example: "SHOW OPERATORS",
@@ -72,8 +77,9 @@ enum OperatorChange {
 
 #[async_trait::async_trait]
 impl AdminStatement for OperatorChange {
-    fn columns(&self) -> &'static [Column] {
-        &[]
+    fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
+        let is_own_password = matches!(self, Self::Alter(name, None, Some(_)) if name == caller);
+        if is_own_password { Permission { role: OperatorRole::Viewer, ..of_spec } } else { of_spec }
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
@@ -95,7 +101,7 @@ impl AdminStatement for OperatorChange {
             }
             Self::Drop(_) => ("DROP OPERATOR", AccessCommand::DropOperator(name)),
         };
-        session.propose(&tag.to_lowercase(), Command::Access(command)).await?;
+        session.propose(Command::Access(command)).await?;
         // Logins and roles are read from this node's map.
         session.fresh_map().await;
         Ok(StatementResult::Done(tag))

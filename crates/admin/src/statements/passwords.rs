@@ -1,10 +1,10 @@
 //! Passwords in statements, and `ALTER SERVER … PASSWORD`.
 
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Verifier;
-use quorate_model::{AccessCommand, Command, PartitionMap, SqlError};
+use quorate_model::{AccessCommand, Command, PartitionMap, SqlError, lookup};
 use std::fmt;
 use std::time::Duration;
 
@@ -46,16 +46,12 @@ pub struct SetServerPassword {
 
 #[async_trait::async_trait]
 impl AdminStatement for SetServerPassword {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let server = &self.server;
-        super::lookup::server(&*session.current_map().await?, server)?;
+        lookup::server(&*session.current_map().await?, server)?;
         let command =
             AccessCommand::SetPassword { server: server.clone(), verifier: self.password.verifier(session) };
-        session.propose(&format!("alter server {server} password"), Command::Access(command)).await?;
+        session.propose(Command::Access(command)).await?;
         session.fresh_map().await;
         let mut watch = session.context.map_watch();
         let _ = tokio::time::timeout(PATIENCE, watch.wait_for(|map| pending(map, server).is_empty()))

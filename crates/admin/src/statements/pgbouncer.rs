@@ -47,6 +47,7 @@ macro_rules! local_show {
     ($word:literal, $help:literal, $columns:expr, $rows:expr) => {
         StatementSpec {
             words: &["SHOW", $word],
+            permission: crate::permission::Permission::VIEWER,
             syntax: concat!("SHOW ", $word),
             help: $help,
             example: concat!("SHOW ", $word),

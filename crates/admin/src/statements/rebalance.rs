@@ -1,20 +1,22 @@
 //! `REBALANCE` and the statements about its plan. The map's leader carries a plan out, so it goes on without the session.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
 use crate::fleet::observe;
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::plan_outcome::{PlanOutcome, goal_of};
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{Layout, PlanScope, StepDescription, StepProgress, plan};
 use quorate_model::disk::Size;
 use quorate_model::fleet::MAX_PLAN_STEPS;
-use quorate_model::{Command, FleetCommand, PartitionMap, PlanStep, SqlError, StepAction};
+use quorate_model::{Command, FleetCommand, PartitionMap, PlanStep, SqlError, StepAction, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["REBALANCE"],
+    permission: Permission::OPERATOR,
     syntax: "REBALANCE [SERVER s | NODE node] [DRY RUN]",
     help: "prints a plan that mends the rules of placement and evens the nodes out, and begins it",
     example: "REBALANCE SERVER shop DRY RUN",
@@ -23,6 +25,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "PLAN"],
+    permission: Permission::VIEWER,
     syntax: "SHOW PLAN",
     help: "lists the steps of the plan that have not begun, and what they wait for",
     example: "SHOW PLAN",
@@ -31,6 +34,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const WAIT: StatementSpec = StatementSpec {
     words: &["WAIT", "REBALANCE"],
+    permission: Permission::VIEWER,
     syntax: "WAIT REBALANCE",
     help: "returns when the plan is empty and no switchover or move runs; fails if a step failed or was skipped, or after 30 s \
            without a leader",
@@ -40,6 +44,7 @@ pub const WAIT: StatementSpec = StatementSpec {
 
 pub const CANCEL: StatementSpec = StatementSpec {
     words: &["CANCEL", "REBALANCE"],
+    permission: Permission::OPERATOR,
     syntax: "CANCEL REBALANCE",
     help: "drops the steps of the plan that have not begun",
     example: "CANCEL REBALANCE",
@@ -97,6 +102,10 @@ struct Rebalance {
 
 #[async_trait::async_trait]
 impl AdminStatement for Rebalance {
+    fn permission(&self, of_spec: Permission, _: &str) -> Permission {
+        if self.is_dry { Permission::VIEWER } else { of_spec }
+    }
+
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
@@ -137,7 +146,7 @@ impl AdminStatement for Rebalance {
         } else if self.is_dry {
             session.notice(format!("{summary}; nothing was changed")).await;
         } else {
-            session.propose("rebalance", Command::Fleet(FleetCommand::BeginPlan(steps))).await?;
+            session.propose(Command::Fleet(FleetCommand::BeginPlan(steps))).await?;
             session.notice(format!("{summary}; the plan has begun")).await;
         }
         Ok(StatementResult::Rows { tag: "REBALANCE", columns: COLUMNS, rows })
@@ -189,10 +198,6 @@ struct WaitRebalance;
 
 #[async_trait::async_trait]
 impl AdminStatement for WaitRebalance {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let mut map = session.current_map().await?;
         let (mut told, mut outcome) = (String::new(), PlanOutcome::awaiting(&map));
@@ -233,15 +238,11 @@ struct CancelRebalance;
 
 #[async_trait::async_trait]
 impl AdminStatement for CancelRebalance {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         // Only a cluster of release 0.6 has a plan.
         if !map.fleet.plan.is_empty() {
-            session.propose("cancel rebalance", Command::Fleet(FleetCommand::CancelPlan)).await?;
+            session.propose(Command::Fleet(FleetCommand::CancelPlan)).await?;
         }
         session
             .notice(format!("{} steps are dropped; those that have begun go on", map.fleet.plan.len()))

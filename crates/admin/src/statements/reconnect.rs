@@ -1,14 +1,15 @@
 //! `RECONNECT DATABASE`: replaces a database's server connections while its clients stay connected.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
-use crate::result::{Column, StatementResult};
+use super::StatementSpec;
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::SqlError;
+use quorate_model::{DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["RECONNECT", "DATABASE"],
+    permission: Permission::OPERATOR,
     syntax: "RECONNECT DATABASE s.d",
     help: "replaces the database's server connections on all nodes: idle ones at once, others when their \
            transaction ends",
@@ -23,17 +24,13 @@ struct Reconnect {
 
 #[async_trait::async_trait]
 impl AdminStatement for Reconnect {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?.id;
         let silent = session.context.reconnect(database).await;
         tracing::info!(user = %session.user, %database, ?silent, "server connections are replaced");
         if !silent.is_empty() {
-            let names: Vec<_> = silent.into_iter().map(|node| lookup::node_name(&map, node)).collect();
+            let names: Vec<_> = silent.into_iter().map(|node| map.name_of(node)).collect();
             let names = names.join(", ");
             let message = format!(
                 "no answer from {names}: clients of a node that is alive keep their server connections there; repeat the statement"

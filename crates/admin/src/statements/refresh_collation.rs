@@ -1,20 +1,14 @@
 //! `ALTER DATABASE … REFRESH COLLATION VERSION`: the operator states that the indexes fit the primary's libraries.
 
-use super::lookup;
-use crate::language::cursor::DatabaseName;
-use crate::result::{Column, StatementResult};
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, SqlError};
+use quorate_model::{Command, DatabaseName, SqlError, lookup};
 
 #[derive(Debug)]
 pub struct RefreshCollation(pub DatabaseName);
 
 #[async_trait::async_trait]
 impl AdminStatement for RefreshCollation {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
@@ -26,7 +20,7 @@ impl AdminStatement for RefreshCollation {
                 )
             })?;
         let command = Command::SetDatabaseFacts { database: database.id, facts };
-        session.propose(&format!("alter database {name} refresh collation version"), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("ALTER DATABASE"))
     }
 }

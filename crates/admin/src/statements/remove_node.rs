@@ -1,6 +1,7 @@
 //! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::removal::{check_removal, progress};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["REMOVE", "NODE"],
+    permission: Permission::ADMIN,
     syntax: "REMOVE NODE node [NOWAIT]",
     help: "moves or rebuilds a node's replicas elsewhere, then removes it for good, with a notice for each step",
     example: "REMOVE NODE n3",
@@ -21,6 +23,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 
 pub const CANCEL: StatementSpec = StatementSpec {
     words: &["CANCEL", "REMOVAL"],
+    permission: Permission::OPERATOR,
     syntax: "CANCEL REMOVAL node",
     help: "keeps a node that is being removed, without moving its replicas back",
     example: "CANCEL REMOVAL n3",
@@ -55,7 +58,7 @@ impl AdminStatement for RemoveNode {
         if !map.is_leaving(node) {
             let layout = session.layout(&map).await;
             let warnings = check_removal(session.context.as_ref(), &map, node, &layout).await?;
-            session.propose(&format!("remove node {}", self.name), Command::BeginRemoval(node)).await?;
+            session.propose(Command::BeginRemoval(node)).await?;
             let purged = super::dropped::names(&map, |kept| kept.has_copy_on(node));
             let purged = purged.map(|names| {
                 format!(
@@ -104,10 +107,6 @@ struct CancelRemoval {
 
 #[async_trait::async_trait]
 impl AdminStatement for CancelRemoval {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let node = find(&map, &self.name)?;
@@ -117,7 +116,7 @@ impl AdminStatement for CancelRemoval {
         // A node of an earlier release cannot read the entries since its removal began.
         let mut kept = PartitionMap::clone(&map);
         kept.roster.leaving.remove(&node);
-        session.propose(&format!("cancel removal of {}", self.name), Command::CancelRemoval(node)).await?;
+        session.propose(Command::CancelRemoval(node)).await?;
         // It may as well be an operator's own move.
         let map = session.fresh_map().await;
         let running = map.databases.values().filter_map(|database| map.operations.get(&database.operation?));

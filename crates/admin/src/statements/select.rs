@@ -8,8 +8,7 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
-pub const SPEC: StatementSpec =
-    StatementSpec { words: &["SELECT"], syntax: "SELECT 1", help: "", example: "", parse };
+pub const SPEC: StatementSpec = StatementSpec::for_drivers(&["SELECT"], parse);
 
 fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let not_sql = not_sql(cursor.at());

@@ -1,17 +1,19 @@
 //! `SHOW SESSIONS`, `KILL SESSION` and `KILL SESSIONS`: the clients of all nodes.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::{DatabaseName, TokenCursor};
-use crate::permission::one_line;
+use super::StatementSpec;
+use crate::audit::one_line;
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::{NodeId, OperatorRole, PartitionMap, SqlError};
+use quorate_model::{DatabaseName, NodeId, OperatorRole, PartitionMap, SqlError, lookup};
 use quorate_proxy::{BackendFacts, SessionControl, SessionFacts, SessionFilter};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "SESSIONS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW SESSIONS [OF s | s.d [ROLE r]]",
     help: "lists the clients of all nodes: who, from where, since when, and doing what",
     example: "SHOW SESSIONS OF shop.app",
@@ -24,6 +26,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const KILL_ONE: StatementSpec = StatementSpec {
     words: &["KILL", "SESSION"],
+    permission: Permission::OPERATOR,
     syntax: "KILL SESSION id",
     help: "ends a client's session with 57P01 and rolls its open transaction back",
     example: "KILL SESSION 481516234200",
@@ -36,6 +39,7 @@ pub const KILL_ONE: StatementSpec = StatementSpec {
 
 pub const KILL_MANY: StatementSpec = StatementSpec {
     words: &["KILL", "SESSIONS"],
+    permission: Permission::OPERATOR,
     syntax: "KILL SESSIONS OF s | s.d [ROLE r]",
     help: "ends the sessions of a server or database, as after a leaked password was changed",
     example: "KILL SESSIONS OF shop ROLE alice",

@@ -1,17 +1,19 @@
 //! `SHOW AVAILABILITY` and `SHOW INTERRUPTIONS`: when commits were possible, and when and why they were not.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::{DatabaseName, TokenCursor};
+use super::StatementSpec;
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, boolean, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::availability::{Interruption, MONTHS_KEPT, Month, MonthFigures};
-use quorate_model::{Database, EventKind, PartitionMap, Phase, Server, SqlError};
+use quorate_model::{Database, DatabaseName, EventKind, PartitionMap, Phase, Server, SqlError, lookup};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const AVAILABILITY: StatementSpec = StatementSpec {
     words: &["SHOW", "AVAILABILITY"],
+    permission: Permission::VIEWER,
     syntax: "SHOW AVAILABILITY [SERVER server | DATABASE server.database] [MONTH 'yyyy-mm']",
     help: "shows the share of time in which a commit was possible: this month for all, or each month for one",
     example: "SHOW AVAILABILITY SERVER demo",
@@ -20,6 +22,7 @@ pub const AVAILABILITY: StatementSpec = StatementSpec {
 
 pub const INTERRUPTIONS: StatementSpec = StatementSpec {
     words: &["SHOW", "INTERRUPTIONS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW INTERRUPTIONS [SERVER server | DATABASE server.database] [MONTH 'yyyy-mm']",
     help: "lists the periods in which no commit was possible, with their causes",
     example: "SHOW INTERRUPTIONS DATABASE demo.app",

@@ -1,6 +1,7 @@
 //! `SHOW BALANCE`: each node's load beside its even share.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{Measure, NodeBalance};
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "BALANCE"],
+    permission: Permission::VIEWER,
     syntax: "SHOW BALANCE",
     help: "lists each node's load beside its even share; switchovers and moves under way count as done",
     example: "SHOW BALANCE",

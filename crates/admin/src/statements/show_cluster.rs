@@ -1,6 +1,7 @@
 //! `SHOW CLUSTER`: the cluster's settings, and how far they are applied.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId, SqlError};
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "CLUSTER"],
+    permission: Permission::VIEWER,
     syntax: "SHOW CLUSTER",
     help: "lists the PostgreSQL settings that all instances share, and the progress of changes",
     example: "SHOW CLUSTER",

@@ -1,6 +1,7 @@
 //! `SHOW DATABASES`: state and options of each database.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::Layout;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "DATABASES"],
+    permission: Permission::VIEWER,
     syntax: "SHOW DATABASES",
     help: "lists the databases with their state and options",
     example: "SHOW DATABASES",
@@ -71,7 +73,7 @@ fn row(
     reports: &BTreeMap<ReplicaId, &ReplicaReport>,
     layout: &Layout<'_>,
 ) -> ResultRow {
-    let name_of = |replica| database.node_of(replica).map(|n| lookup::node_name(map, n));
+    let name_of = |replica| database.node_of(replica).map(|n| map.name_of(n));
     let primary = shown_primary(database);
     let report = primary.and_then(|p| reports.get(&p));
     let open = report.is_some_and(|r| is_open(database, r.gate));

@@ -1,6 +1,7 @@
 //! `SHOW EVENTS`: recent reconfigurations with their reasons and timings, and recent orders.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "EVENTS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW EVENTS",
     help: "lists recent reconfigurations with their reasons and the duration of each step, throttling, and the orders of operators",
     example: "SHOW EVENTS",
@@ -69,7 +71,7 @@ fn row(map: &PartitionMap, event: &Event) -> ResultRow {
         event.kind.name().into(),
         event.epoch.to_string().into(),
         event.reason.as_str().into(),
-        event.reported_by.map(|n| lookup::node_name(map, n)).into(),
+        event.reported_by.map(|n| map.name_of(n)).into(),
         event.from.map(|r| r.to_string()).into(),
         event.to.map(|r| r.to_string()).into(),
         total_ms(&event.steps).into(),

@@ -1,6 +1,7 @@
 //! `SHOW HELP`: lists the statement table.
 
 use super::{STATEMENTS, StatementSpec};
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "HELP"],
+    permission: Permission::VIEWER,
     syntax: "SHOW HELP",
     help: "lists the statements",
     example: "SHOW HELP",

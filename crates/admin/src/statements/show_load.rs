@@ -5,6 +5,7 @@ use super::show_nodes::replica_counts;
 use crate::context::AdminContext;
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection, NodeActivity, Room};
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{DatabaseId, InstanceRole, NodeId, NodeRecord, ReplicaReport, SqlError};
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 
 pub const LOAD: StatementSpec = StatementSpec {
     words: &["SHOW", "LOAD"],
+    permission: Permission::VIEWER,
     syntax: "SHOW LOAD",
     help: "lists how much of each machine's processors, memory and disk is in use",
     example: "SHOW LOAD",
@@ -25,6 +27,7 @@ pub const LOAD: StatementSpec = StatementSpec {
 
 pub const ACTIVITY: StatementSpec = StatementSpec {
     words: &["SHOW", "ACTIVITY"],
+    permission: Permission::VIEWER,
     syntax: "SHOW ACTIVITY",
     help: "watches the databases for a second, and lists the 1,000 busiest",
     example: "SHOW ACTIVITY",

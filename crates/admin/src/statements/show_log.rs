@@ -1,16 +1,18 @@
 //! `SHOW LOG` and `SHOW FILES`: what lies on the nodes, read through any of them.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
 use crate::inspection::{Inspected, Inspection};
-use crate::language::cursor::{DatabaseName, TokenCursor};
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::StreamExt;
-use quorate_model::{NodeId, PartitionMap, ReplicaId, SqlError};
+use quorate_model::{DatabaseName, NodeId, PartitionMap, ReplicaId, SqlError, lookup};
 use std::sync::Arc;
 
 pub const LOG: StatementSpec = StatementSpec {
     words: &["SHOW", "LOG"],
+    permission: Permission::OPERATOR,
     syntax: "SHOW LOG [OF s.d] [NODE node] [LINES n]",
     help: "lists the last 100 lines of the logs of a database's instances, or else of the daemons, by time",
     example: "SHOW LOG OF shop.app LINES 20",
@@ -19,6 +21,7 @@ pub const LOG: StatementSpec = StatementSpec {
 
 pub const FILES: StatementSpec = StatementSpec {
     words: &["SHOW", "FILES"],
+    permission: Permission::OPERATOR,
     syntax: "SHOW FILES OF NODE node",
     help: "returns a node's configuration, metrics and latest logs, for a report",
     example: "SHOW FILES OF NODE n1",

@@ -3,6 +3,7 @@
 use super::StatementSpec;
 use crate::context::RingRow;
 use crate::fleet;
+use crate::permission::Permission;
 use crate::removal::progress;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "NODES"],
+    permission: Permission::VIEWER,
     syntax: "SHOW NODES",
     help: "lists the nodes with their state, replica counts and disk problems",
     example: "SHOW NODES",

@@ -1,6 +1,7 @@
 //! `SHOW OBJECTIVES` and `SHOW TIERS`: the values in force.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::objective::{BUILT_IN_TIERS, TIER};
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const OBJECTIVES: StatementSpec = StatementSpec {
     words: &["SHOW", "OBJECTIVES"],
+    permission: Permission::VIEWER,
     syntax: "SHOW OBJECTIVES",
     help: "lists the objectives of servers, and those in force for databases",
     example: "SHOW OBJECTIVES",
@@ -17,6 +19,7 @@ pub const OBJECTIVES: StatementSpec = StatementSpec {
 
 pub const TIERS: StatementSpec = StatementSpec {
     words: &["SHOW", "TIERS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW TIERS",
     help: "lists the built-in tiers and one's own",
     example: "SHOW TIERS",

@@ -1,6 +1,7 @@
 //! `SHOW OPERATIONS`: running and recent operations.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "OPERATIONS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW OPERATIONS",
     help: "lists running and recent operations with their current step",
     example: "SHOW OPERATIONS",
@@ -59,7 +61,7 @@ fn row(map: &PartitionMap, operation: &Operation) -> ResultRow {
         iso8601(operation.started_ms).into(),
         iso8601(operation.updated_ms).into(),
         operation.attempt.into(),
-        operation.owner.map(|n| lookup::node_name(map, n)).into(),
+        operation.owner.map(|n| map.name_of(n)).into(),
         operation.key.as_deref().into(),
     ]
 }

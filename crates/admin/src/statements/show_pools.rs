@@ -2,6 +2,7 @@
 
 use super::StatementSpec;
 use crate::context::PoolView;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "POOLS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW POOLS",
     help: "lists this node's connection pools, for databases with pool_mode = transaction",
     example: "SHOW POOLS",

@@ -1,7 +1,8 @@
 //! `SHOW REPLICAS`: every replica, as its node currently reports it.
 
+use super::StatementSpec;
 use super::show_databases::shown_primary;
-use super::{StatementSpec, lookup};
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "REPLICAS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW REPLICAS",
     help: "lists every replica with its node, role, state, WAL position and process",
     example: "SHOW REPLICAS",
@@ -105,7 +107,7 @@ fn row(
         map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
         database.name.as_str().into(),
         id.to_string().into(),
-        lookup::node_name(map, replica.node).into(),
+        map.name_of(replica.node).into(),
         role(database, id).into(),
         state(replica, report).into(),
         report.map(|r| r.promise.to_string()).into(),

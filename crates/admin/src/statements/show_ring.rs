@@ -1,6 +1,7 @@
 //! `SHOW RING`: this node's view of the failure detector.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "RING"],
+    permission: Permission::VIEWER,
     syntax: "SHOW RING",
     help: "shows this node's view of the failure detector; works without a leader",
     example: "SHOW RING",
@@ -36,7 +38,7 @@ impl AdminStatement for ShowRing {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // No read barrier: this statement is needed most when there is no leader.
         let map = session.context.map();
-        let name = |node| lookup::node_name(&map, node);
+        let name = |node| map.name_of(node);
         let rows = session
             .context
             .ring()

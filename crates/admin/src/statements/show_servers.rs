@@ -1,6 +1,7 @@
 //! `SHOW SERVERS`: the tenants.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "SERVERS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW SERVERS",
     help: "lists the logical servers (tenants) with their logins and access rules",
     example: "SHOW SERVERS",

@@ -4,6 +4,7 @@ use super::StatementSpec;
 use super::show_databases::shown_primary;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
+use crate::permission::Permission;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "STATUS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW STATUS",
     help: "sums the cluster up, and lists only the nodes and databases that are unwell, the worst first",
     example: "SHOW STATUS",

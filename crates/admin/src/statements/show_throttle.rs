@@ -1,6 +1,7 @@
 //! `SHOW THROTTLE`: what each limited database uses, and who is throttled why.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "THROTTLE"],
+    permission: Permission::VIEWER,
     syntax: "SHOW THROTTLE",
     help: "lists each resource that a database's objective limits or that it was throttled for",
     example: "SHOW THROTTLE",

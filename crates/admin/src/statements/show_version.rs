@@ -1,6 +1,7 @@
 //! `SHOW VERSION`: this daemon's version.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "VERSION"],
+    permission: Permission::VIEWER,
     syntax: "SHOW VERSION",
     help: "shows the version of this node's daemon",
     example: "SHOW VERSION",

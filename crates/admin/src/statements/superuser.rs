@@ -1,16 +1,17 @@
 //! `GRANT SUPERUSER`: one session as the daemon's role, for an emergency.
 
-use super::{StatementSpec, lookup, sessions};
-use crate::language::cursor::DatabaseName;
+use super::{StatementSpec, sessions};
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::SqlError;
+use quorate_model::{DatabaseName, SqlError, lookup};
 use quorate_proxy::TICKET_LIFE;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["GRANT", "SUPERUSER"],
+    permission: Permission::ADMIN,
     syntax: "GRANT SUPERUSER ON s.d REASON 'why'",
     help: "returns the address and password of one superuser session. Give it at the node of the database's primary",
     example: "GRANT SUPERUSER ON shop.app REASON 'ticket 4711: a damaged index'",

@@ -1,15 +1,16 @@
 //! `SWITCHOVER DATABASE`: makes a secondary the primary, without losing a commit or a session.
 
-use super::{StatementSpec, lookup};
-use crate::language::cursor::DatabaseName;
+use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
-use quorate_model::{Command, SqlError, Term};
+use quorate_model::{Command, DatabaseName, SqlError, Term, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "DATABASE"],
+    permission: Permission::OPERATOR,
     syntax: "SWITCHOVER DATABASE s.d [TO node] [KEY 'k']",
     help: "makes another replica the primary; clients stay connected",
     example: "SWITCHOVER DATABASE shop.app TO n2",
@@ -81,8 +82,7 @@ impl AdminStatement for Switchover {
             }
         }
         let command = Command::BeginSwitchover { database, to, now_ms: session.context.now_ms() };
-        let what = format!("switchover database {}", self.name);
-        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let applied = session.propose_once(self.key.as_ref(), command).await?;
         session.operation_started("SWITCHOVER", applied).await
     }
 }

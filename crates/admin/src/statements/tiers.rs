@@ -3,13 +3,15 @@
 use super::StatementSpec;
 use super::objective::{self, SetObjective};
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{Command, CommandError, Facts, ObjectiveOwner, SqlError, Term};
 use std::sync::Arc;
 
 pub const CREATE: StatementSpec = StatementSpec {
     words: &["CREATE", "TIER"],
+    permission: Permission::ADMIN,
     syntax: "CREATE TIER t [LIKE other] [SET (name = value, …)]",
     help: "creates a named objective; LIKE starts from a copy of another tier's values",
     example: "CREATE TIER small LIKE basic SET (storage = '500MB', sessions = 50)",
@@ -24,6 +26,7 @@ pub const CREATE: StatementSpec = StatementSpec {
 
 pub const ALTER: StatementSpec = StatementSpec {
     words: &["ALTER", "TIER"],
+    permission: Permission::ADMIN,
     syntax: "ALTER TIER t SET (name = value, …), or RESET (name, …)",
     help: "changes a tier of one's own, and with it every database that has it",
     example: "ALTER TIER small SET (storage = '1GB')",
@@ -39,6 +42,7 @@ pub const ALTER: StatementSpec = StatementSpec {
 
 pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "TIER"],
+    permission: Permission::ADMIN,
     syntax: "DROP TIER t",
     help: "removes a tier of one's own that nobody has",
     example: "DROP TIER small",
@@ -58,10 +62,6 @@ struct CreateTier {
 
 #[async_trait::async_trait]
 impl AdminStatement for CreateTier {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let like = self
@@ -76,7 +76,7 @@ impl AdminStatement for CreateTier {
             name: self.name.clone(),
             values: copied.chain(self.values.clone()).collect(),
         };
-        session.propose(&format!("create tier {}", self.name), command).await?;
+        session.propose(command).await?;
         Ok(StatementResult::Done("CREATE TIER"))
     }
 }
@@ -86,12 +86,8 @@ struct DropTier(String);
 
 #[async_trait::async_trait]
 impl AdminStatement for DropTier {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        session.propose(&format!("drop tier {}", self.0), Command::DropTier(self.0.clone())).await?;
+        session.propose(Command::DropTier(self.0.clone())).await?;
         Ok(StatementResult::Done("DROP TIER"))
     }
 }

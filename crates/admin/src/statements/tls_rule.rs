@@ -1,11 +1,11 @@
 //! The option `tls` of `ALTER CLUSTER` and `ALTER SERVER`.
 
-use super::{lookup, option};
+use super::option;
 use crate::language::cursor::TokenCursor;
-use crate::result::{Column, StatementResult};
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::TLS_SETTING;
-use quorate_model::{AccessCommand, Command, SqlError, TlsRule};
+use quorate_model::{AccessCommand, Command, SqlError, TlsRule, lookup};
 use std::sync::Arc;
 
 /// Parses what follows the option's name. Without a server it is the cluster's rule.
@@ -27,10 +27,6 @@ struct SetTlsRule {
 
 #[async_trait::async_trait]
 impl AdminStatement for SetTlsRule {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let (tag, command) = match self.server.clone() {
@@ -47,7 +43,7 @@ impl AdminStatement for SetTlsRule {
                 )
             }
         };
-        session.propose("set a rule for TLS", command).await?;
+        session.propose(command).await?;
         session.notice("the rule applies to new logins; SHOW SESSIONS tells who has no TLS".to_owned()).await;
         Ok(StatementResult::Done(tag))
     }

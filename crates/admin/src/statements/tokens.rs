@@ -2,6 +2,7 @@
 
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 pub const CREATE: StatementSpec = StatementSpec {
     words: &["CREATE", "TOKEN"],
+    permission: Permission::ADMIN,
     syntax: "CREATE TOKEN [VALID '24h' | 'forever'] [USES n]",
     help: "makes a token for `quorate join`, by default for 24 hours and any number of machines",
     example: "CREATE TOKEN VALID '1h' USES 1",
@@ -21,6 +23,7 @@ pub const CREATE: StatementSpec = StatementSpec {
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "TOKENS"],
+    permission: Permission::ADMIN,
     syntax: "SHOW TOKENS",
     help: "lists the join tokens that have not expired, without their secrets",
     example: "SHOW TOKENS",
@@ -29,6 +32,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "TOKEN"],
+    permission: Permission::ADMIN,
     syntax: "DROP TOKEN id",
     help: "revokes a join token, but not the nodes that have joined with it",
     example: "DROP TOKEN t5f03a1c9",
@@ -75,7 +79,7 @@ impl AdminStatement for CreateToken {
         let token = session.context.generate_token();
         let id = token_id(&token.hash());
         let command = token.record(self.valid, self.uses, &session.user, session.context.now_ms());
-        session.propose(&format!("create token {id}"), command).await?;
+        session.propose(command).await?;
         let rows = vec![vec![token.reveal().into(), id.into()]];
         Ok(StatementResult::Rows { tag: "CREATE TOKEN", columns: CREATE_COLUMNS, rows })
     }
@@ -114,17 +118,13 @@ struct DropToken {
 
 #[async_trait::async_trait]
 impl AdminStatement for DropToken {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let Some(hash) = map.roster.tokens.keys().find(|hash| token_id(hash) == self.id) else {
             // Not repeated in the message: it may be the secret instead of the id.
             return Err(SqlError::unknown_object("no token has this id").hint("SHOW TOKENS lists them."));
         };
-        session.propose(&format!("drop token {}", self.id), Command::DropToken(*hash)).await?;
+        session.propose(Command::DropToken(*hash)).await?;
         Ok(StatementResult::Done("DROP TOKEN"))
     }
 }

@@ -1,17 +1,19 @@
 //! `SHOW UPGRADE`, `FINISH UPGRADE`, and the hidden `UPGRADE …` with which `quorate upgrade` takes its steps.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::restart::{ProgramStatus, RestartOrder, TrialState};
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::future::join_all;
 use quorate_model::upgrade::{CLAIM_MS, end_claim, end_hold};
-use quorate_model::{DrainGoal, NodeRecord, PartitionMap, Release, SqlError};
+use quorate_model::{DrainGoal, NodeRecord, PartitionMap, Release, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "UPGRADE"],
+    permission: Permission::VIEWER,
     syntax: "SHOW UPGRADE",
     help: "lists what each node runs and has installed, and the release that an upgrade holds",
     example: "SHOW UPGRADE",
@@ -20,6 +22,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const FINISH: StatementSpec = StatementSpec {
     words: &["FINISH", "UPGRADE"],
+    permission: Permission::OPERATOR,
     syntax: "FINISH UPGRADE",
     help: "ends the hold that a stopped upgrade has left; once all nodes run the new release, none can go back",
     example: "FINISH UPGRADE",
@@ -28,6 +31,7 @@ pub const FINISH: StatementSpec = StatementSpec {
 
 pub const STEP: StatementSpec = StatementSpec {
     words: &["UPGRADE"],
+    permission: Permission::OPERATOR,
     syntax: "UPGRADE CLAIM 'id' [HOLD], LEAVE 'id', or NODE node REPORT | TRY seconds | EXTEND | KEEP | BACK",
     help: "",
     example: "",
@@ -84,6 +88,17 @@ enum UpgradeStep {
 
 #[async_trait::async_trait]
 impl AdminStatement for UpgradeStep {
+    fn permission(&self, of_spec: Permission, _: &str) -> Permission {
+        // An upgrade repeats these every few seconds.
+        let is_routine = matches!(
+            self,
+            UpgradeStep::Claim { hold: false, .. }
+                | UpgradeStep::Leave { .. }
+                | UpgradeStep::Order { order: RestartOrder::Report | RestartOrder::Extend, .. }
+        );
+        Permission { is_audited: of_spec.is_audited && !is_routine, ..of_spec }
+    }
+
     fn columns(&self) -> &'static [Column] {
         if matches!(self, UpgradeStep::Show | UpgradeStep::Order { .. }) { COLUMNS } else { &[] }
     }
@@ -144,7 +159,7 @@ async fn claim(session: &StatementContext, id: &str, hold: bool) -> Result<(), S
         session.context.propose(end_claim(id)).await?;
     }
     if let Some(command) = map?.hold_release().filter(|_| hold) {
-        session.propose("hold the release for an upgrade", command).await?;
+        session.propose(command).await?;
     }
     Ok(())
 }
@@ -172,7 +187,7 @@ async fn finish(session: &StatementContext) -> Result<(), SqlError> {
             "Run quorate upgrade again, or wait until the node has gone back. Remove one that is lost.",
         ));
     }
-    session.propose("finish upgrade", end_hold()).await.map(drop)
+    session.propose(end_hold()).await.map(drop)
 }
 
 fn row(map: &PartitionMap, node: &NodeRecord, answer: Result<ProgramStatus, SqlError>) -> ResultRow {

@@ -2,6 +2,7 @@
 //! leader changes.
 
 use super::StatementSpec;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{CommandError, Operation, OperationId, OperationState, OperationStep, SqlError};
@@ -9,6 +10,7 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["WAIT", "OPERATION"],
+    permission: Permission::VIEWER,
     syntax: "WAIT OPERATION id",
     help: "waits until the operation ends, with a notice for each step",
     example: "WAIT OPERATION op7",

@@ -3,7 +3,7 @@
 use super::page::ReferencePage;
 use pgwire::api::portal::Format;
 use quorate_admin::parser::parse_in;
-use quorate_admin::result::fields;
+use quorate_admin::port::encoding::fields;
 use quorate_admin::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use quorate_model::DatabaseOptions;
 use quorate_model::operation::MAX_KEY;
@@ -62,7 +62,8 @@ fn describe(page: &mut ReferencePage, table: &[StatementSpec], spec: &StatementS
         page.paragraph(&format!("Example: `{}`", spec.example));
     }
     let parsed = parse_in(table, spec.example).expect(spec.example).remove(0);
-    let shortest = parse_in(table, &name).map_or(parsed.permission.role, |plain| plain[0].permission.role);
+    let shortest =
+        parse_in(table, &name).map_or(parsed.permission("").role, |plain| plain[0].permission("").role);
     page.paragraph(&format!("Role: {}.", shortest.name()));
     let columns = parsed.columns();
     if !columns.is_empty() {

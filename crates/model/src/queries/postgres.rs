@@ -2,7 +2,7 @@
 //!
 //! Nothing is recorded before every node runs 0.3. What is unknown restricts nothing and causes no warning.
 
-use crate::{Database, DatabaseId, Facts, NodeId, PartitionMap};
+use crate::{Database, DatabaseId, Facts, NodeId, PartitionMap, SqlError};
 use std::ops::RangeInclusive;
 
 /// The majors that the test suite runs on. New databases get no other.
@@ -51,6 +51,12 @@ pub struct CollationMismatch {
     pub expected: String,
     pub node: String,
     pub found: String,
+}
+
+impl From<&CollationMismatch> for SqlError {
+    fn from(mismatch: &CollationMismatch) -> SqlError {
+        SqlError::warning(mismatch.to_string()).hint(mismatch.hint())
+    }
 }
 
 impl CollationMismatch {

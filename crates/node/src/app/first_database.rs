@@ -1,7 +1,8 @@
 //! Creates a new cluster's first logical server and database, for containers that have nobody to type the statements.
 
+use crate::admin::auth::AdminCaller;
+use crate::admin::execute::Executor;
 use crate::admin::language::quote;
-use crate::admin::statement::StatementContext;
 use crate::admin::{AdminContext, parser};
 use anyhow::{Context, anyhow};
 use quorate_model::{Command, NodeId, NodeRecord, PartitionMap};
@@ -44,16 +45,19 @@ impl FirstDatabase {
     /// Any number of nodes may run this at every start: the map refuses a second creation, and its counter of ids tells
     /// whether the cluster has ever had anything else.
     pub async fn create(self, context: Arc<dyn AdminContext>) {
-        let session = StatementContext::of_daemon(context, "--create-database");
+        let executor = Executor::of_daemon(context.clone());
+        let caller = AdminCaller { name: "--create-database".to_owned(), address: None, verifier: None };
         let mut told = String::new();
         loop {
-            if let Ok(map) = session.current_map().await {
+            if context.read_barrier().await.is_ok() {
+                let map = context.map();
                 let step = match map.server_named(&self.server) {
                     None if map.last_id == 0 => 0,
                     Some(server) if server.id.0 == 1 && map.last_id == 1 => 1,
                     _ => return,
                 };
-                match self.statements[step].run(&session).await {
+                match executor.execute(&caller, &self.statements[step], tokio::sync::mpsc::channel(1).0).await
+                {
                     Ok(_) => continue,
                     Err(error) if error.message != told => {
                         tracing::info!(reason = error.message, "the first database is not created yet");

@@ -1,16 +1,15 @@
 //! Connects the crate for tenants' statements to this node, and purges dropped databases.
 
 use super::{AdminService, bridges};
-use crate::admin::language::cursor::DatabaseName;
-use crate::admin::statement::StatementContext;
-use crate::admin::statements::create_database::CreateDatabase;
+use crate::admin::fleet::observe;
+use futures::FutureExt;
 use quorate_clock::unix_ms;
-use quorate_fleet::{FleetSetting, FleetSettings, SpecialNeeds};
+use quorate_fleet::{FleetSetting, FleetSettings};
 use quorate_model::disk::replica_disk;
-use quorate_model::{Command, DatabaseId, Facts, NodeId, SqlError, TenantCommand};
+use quorate_model::{Command, PartitionMap, TenantCommand};
 use quorate_proxy::{Gates, SessionControl};
 use quorate_reconfig_agent::agent::DiskMonitor;
-use quorate_tenancy::{Placer, TenancyParts, purge};
+use quorate_tenancy::{TenancyParts, purge};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -26,33 +25,13 @@ pub(super) fn start(
     disks: Arc<DiskMonitor>,
     stop: &CancellationToken,
 ) {
-    let (map, peers, placer) = (service.map.clone(), service.peers.clone(), service.clone());
-    quorate_tenancy::start(
-        TenancyParts { map, peers, gates, sessions, placer: Arc::new(NodePlacer(placer)) },
-        stop,
-    );
+    let (map, peers, asking) = (service.map.clone(), service.peers.clone(), service.clone());
+    let observe = Box::new(move |map: Arc<PartitionMap>| {
+        let service = asking.clone();
+        async move { observe(service.as_ref(), &map).await }.boxed()
+    });
+    quorate_tenancy::start(TenancyParts { map, peers, gates, sessions, observe }, stop);
     tokio::spawn(stop.clone().run_until_cancelled_owned(purge_dropped(service.clone(), disks)));
-}
-
-struct NodePlacer(Arc<AdminService>);
-
-#[async_trait::async_trait]
-impl Placer for NodePlacer {
-    async fn place(
-        &self,
-        server: &str,
-        name: &str,
-        needs: Vec<String>,
-        template: Option<DatabaseId>,
-    ) -> Result<(Vec<NodeId>, Facts), SqlError> {
-        let name = DatabaseName { server: server.to_owned(), database: name.to_owned() };
-        let statement = CreateDatabase { name, objective: Facts::new(), key: None };
-        let (session, map) = (StatementContext::of_daemon(self.0.clone(), "tenant"), self.0.map.last_known());
-        match statement.place(&session, &map, &SpecialNeeds { needs, template, restored: None }).await {
-            Ok((nodes, facts)) => Ok((nodes, facts.unwrap_or_default())),
-            Err(error) => Err(error),
-        }
-    }
 }
 
 /// The leader goes by the time, and each node by its disk.

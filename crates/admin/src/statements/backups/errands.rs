@@ -1,21 +1,22 @@
 //! `BACKUP DATABASE`, `VERIFY BACKUP` and `CREATE RESTORE POINT`: what an operator wants now instead of in its turn.
 
 use super::source;
-use crate::language::cursor::DatabaseName;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::statements::{StatementSpec, lookup};
+use crate::statements::StatementSpec;
 use crate::timestamp::iso8601;
 use quorate_backup::Backups;
 use quorate_model::backups::{ArchiveLife, ArchiveNote, ArchiveRecord, ErrandKind, NamedPoint};
 use quorate_model::map::MAX_NAME;
-use quorate_model::{BackupCommand, Command, CommandResult, PartitionMap, SqlError};
+use quorate_model::{BackupCommand, Command, CommandResult, DatabaseName, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub const BACKUP: StatementSpec = StatementSpec {
     words: &["BACKUP", "DATABASE"],
+    permission: Permission::OPERATOR,
     syntax: "BACKUP DATABASE s.d",
     help: "takes a base backup now, after a checkpoint, and waits for it",
     example: "BACKUP DATABASE shop.app",
@@ -24,6 +25,7 @@ pub const BACKUP: StatementSpec = StatementSpec {
 
 pub const VERIFY: StatementSpec = StatementSpec {
     words: &["VERIFY", "BACKUP"],
+    permission: Permission::OPERATOR,
     syntax: "VERIFY BACKUP s.d",
     help: "makes the monthly proof now: restores a throwaway copy, checks it, and fails if the backup does",
     example: "VERIFY BACKUP shop.app",
@@ -32,6 +34,7 @@ pub const VERIFY: StatementSpec = StatementSpec {
 
 pub const CREATE_POINT: StatementSpec = StatementSpec {
     words: &["CREATE", "RESTORE", "POINT"],
+    permission: Permission::OPERATOR,
     syntax: "CREATE RESTORE POINT 'name' FOR s.d",
     help: "names the present state for RESTORE DATABASE, and waits until it is in the archive",
     example: "CREATE RESTORE POINT 'before_deploy' FOR shop.app",
@@ -102,9 +105,8 @@ impl AdminStatement for RunErrand {
             let _ = backups.checkpoint(record.id.database).await;
         }
         backups.flush(record.id.database).await.map_err(unarchived)?;
-        let what = format!("{} {name}", tag.to_lowercase());
         let CommandResult::Version(asked) =
-            session.propose(&what, Command::Backup(BackupCommand::Ask(record.id, *kind))).await?
+            session.propose(Command::Backup(BackupCommand::Ask(record.id, *kind))).await?
         else {
             return Err(SqlError::internal("the map did not number the request"));
         };
@@ -199,10 +201,7 @@ impl AdminStatement for CreatePoint {
         let created = backups.create_point(record.id.database, &self.name).await;
         let lsn = created.map_err(|why| SqlError::unavailable(why).hint("Try again, with another name."))?;
         let point = NamedPoint { name: self.name.clone(), at_ms: session.context.now_ms(), lsn };
-        let what = format!("create restore point for {}", self.database);
-        session
-            .propose(&what, Command::Backup(BackupCommand::Note(record.id, ArchiveNote::Point(point))))
-            .await?;
+        session.propose(Command::Backup(BackupCommand::Note(record.id, ArchiveNote::Point(point)))).await?;
         if let Err(why) = backups.flush(record.id.database).await {
             session.warn(format!("the point exists, but is not in the archive yet: {why}")).await;
         }

@@ -2,57 +2,29 @@
 
 use crate::language::cursor::TokenCursor;
 use chrono::{DateTime, NaiveDateTime, TimeDelta};
-use quorate_archive::names::{Moment, moment};
+use quorate_archive::names::Moment;
 use quorate_archive::planner::RestoreTarget;
+use quorate_backup::restore_plan::{FORMS, RestorePoint};
 use quorate_model::SqlError;
 
-pub const FORMS: &str =
-    "Write AS OF '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', NAME 'before_deploy' or LATEST.";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RestorePoint {
-    At(RestoreTarget),
-    Ago(TimeDelta),
-}
-
-impl RestorePoint {
-    /// Reads what follows `AS`.
-    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, SqlError> {
-        cursor.keyword("OF")?;
-        if cursor.accept("LATEST") {
-            return Ok(RestorePoint::At(RestoreTarget::Latest));
-        }
-        if cursor.accept("NAME") {
-            return Ok(RestorePoint::At(RestoreTarget::Name(
-                cursor.text("the restore point's name, in quotes")?,
-            )));
-        }
-        let (is_position, at) = (cursor.accept("LSN"), cursor.at());
-        let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
-        let point = parse(&text)
-            .filter(|point| !is_position || matches!(point, RestorePoint::At(RestoreTarget::Lsn(_))));
-        point.ok_or_else(|| {
-            SqlError::invalid_time(format!("{text:?} is no time and no position")).at(at).hint(FORMS)
-        })
+/// Reads what follows `AS`.
+pub fn read_point(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, SqlError> {
+    cursor.keyword("OF")?;
+    if cursor.accept("LATEST") {
+        return Ok(RestorePoint::At(RestoreTarget::Latest));
     }
-
-    pub fn target(&self, now_ms: u64) -> RestoreTarget {
-        match self {
-            RestorePoint::At(target) => target.clone(),
-            RestorePoint::Ago(ago) => {
-                RestoreTarget::Time(at_ms(now_ms).checked_sub_signed(*ago).unwrap_or(at_ms(0)))
-            }
-        }
+    if cursor.accept("NAME") {
+        return Ok(RestorePoint::At(RestoreTarget::Name(
+            cursor.text("the restore point's name, in quotes")?,
+        )));
     }
-}
-
-pub fn at_ms(unix_ms: u64) -> Moment {
-    moment((unix_ms as i64).saturating_mul(1_000))
-}
-
-/// With the microseconds of a commit, so that it can be given back.
-pub fn shown(time: Moment) -> String {
-    time.format("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
+    let (is_position, at) = (cursor.accept("LSN"), cursor.at());
+    let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
+    let point =
+        parse(&text).filter(|point| !is_position || matches!(point, RestorePoint::At(RestoreTarget::Lsn(_))));
+    point.ok_or_else(|| {
+        SqlError::invalid_time(format!("{text:?} is no time and no position")).at(at).hint(FORMS)
+    })
 }
 
 /// What does not look like a time or a position is a name.
@@ -83,6 +55,8 @@ fn time(lower: &str) -> Option<Moment> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use quorate_archive::names::moment;
+    use quorate_backup::restore_plan::shown;
     use quorate_model::Lsn;
 
     #[test]

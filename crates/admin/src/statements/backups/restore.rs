@@ -1,52 +1,56 @@
 //! `RESTORE`, `EXPLAIN RESTORE`, `UNDO RESTORE`, and the forced recovery from an archive.
 
-mod finding;
-mod preparing;
 mod syntax;
 
-use super::point::{RestorePoint, shown};
-use crate::language::cursor::DatabaseName;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use crate::statements::{StatementSpec, lookup, set_aside};
-use preparing::{PreparedRestore, prepare};
+use crate::statements::{StatementSpec, set_aside};
 use quorate_archive::planner::RestoreTarget;
 use quorate_backup::USUAL_REPLAY_RATE;
-use quorate_model::backups::{REPLACED, RESTORED_FROM};
+use quorate_backup::restore_plan::{
+    self, ClusterState, FoundSource, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, shown,
+};
+use quorate_fleet::Layout;
+use quorate_model::backups::{NewRestore, REPLACED, RESTORED_FROM};
 use quorate_model::{
-    BackupCommand, Command, CommandError, CommandResult, DatabaseId, OperationKind, SqlError,
+    BackupCommand, Command, CommandError, CommandResult, DatabaseId, DatabaseName, OperationKind, SqlError,
+    lookup,
 };
 use std::sync::Arc;
-use syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
+use syntax::read_request;
 
 pub const RESTORE: StatementSpec = StatementSpec {
     words: &["RESTORE", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "RESTORE DATABASE s.d TO s.copy [AS OF point] [KEY 'k']; RESTORE DATABASE s.d IN PLACE [AS OF point] [KEY 'k']; \
         RESTORE DATABASE s.d FROM ARCHIVE 'address' [FOLDER 'f'] [RECOVERY KEY 'AGE-SECRET-KEY-1…'] [TO s.copy | IN PLACE] [AS OF point]",
     help: "makes a database from an archive; point: '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', \
         NAME 'before_deploy', or by default LATEST; IN PLACE: the result takes the database's name, whose sessions end and \
         whose data is kept as that of a dropped one; FROM ARCHIVE: from a store alone, and with its server if that is missing",
     example: "RESTORE DATABASE shop.app TO shop.app_noon AS OF '2026-12-18 12:00:00+00'",
-    parse: |cursor| Ok(Arc::new(RunRestore(RestoreRequest::read(cursor, false)?))),
+    parse: |cursor| Ok(Arc::new(RunRestore(read_request(cursor, false)?))),
 };
 
 pub const RESTORE_DROPPED: StatementSpec = StatementSpec {
     words: &["RESTORE", "DROPPED", "DATABASE"],
+    permission: Permission::ADMIN,
     syntax: "RESTORE DROPPED DATABASE s.d [ID d7] [TO s.copy | IN PLACE] [AS OF point] [KEY 'k']",
     help: "restores the last dropped database of that name from its archive, or the one with that id, also after its server was dropped",
     example: "RESTORE DROPPED DATABASE shop.app",
-    parse: |cursor| Ok(Arc::new(RunRestore(RestoreRequest::read(cursor, true)?))),
+    parse: |cursor| Ok(Arc::new(RunRestore(read_request(cursor, true)?))),
 };
 
 pub const EXPLAIN: StatementSpec = StatementSpec {
     words: &["EXPLAIN", "RESTORE"],
+    permission: Permission::VIEWER,
     syntax: "EXPLAIN RESTORE [DROPPED] DATABASE s.d …",
     help: "tells what that restore would fetch and how long it would take, or why it would be refused; FROM ARCHIVE takes an admin",
     example: "EXPLAIN RESTORE DATABASE shop.app AS OF '5 minutes ago'",
     parse: |cursor| {
         let is_dropped = cursor.accept("DROPPED");
         cursor.accept("DATABASE");
-        let mut request = RestoreRequest::read(cursor, is_dropped)?;
+        let mut request = read_request(cursor, is_dropped)?;
         // Without a goal, only the source is asked about.
         if request.goal == RestoreGoal::Unnamed && matches!(request.origin, RestoreOrigin::Named) {
             request.goal = RestoreGoal::InPlace;
@@ -57,6 +61,7 @@ pub const EXPLAIN: StatementSpec = StatementSpec {
 
 pub const UNDO: StatementSpec = StatementSpec {
     words: &["UNDO", "RESTORE"],
+    permission: Permission::ADMIN,
     syntax: "UNDO RESTORE DATABASE s.d",
     help: "brings back the database that a restore in place has replaced, and keeps the restored one as a dropped database",
     example: "UNDO RESTORE DATABASE shop.app",
@@ -90,6 +95,25 @@ pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> Arc<dyn 
     Arc::new(RunRestore(RestoreRequest { name, origin, goal, point, key }))
 }
 
+async fn prepare(
+    session: &StatementContext,
+    request: &RestoreRequest,
+) -> Result<(NewRestore, FoundSource), SqlError> {
+    let ((map, backups), mut notices) = (super::source::current(session).await?, Vec::new());
+    let prepared = async {
+        let source = restore_plan::find(&backups, &map, request, &mut notices).await?;
+        let (seen, reports, ..) = crate::fleet::survey(session.context.as_ref(), &map).await;
+        let (layout, reports) = (Layout::of(&map, &seen), reports.into_values().flatten().collect());
+        let cluster = ClusterState { map: &map, layout, reports, now_ms: session.context.now_ms() };
+        Ok((restore_plan::prepare(&cluster, request, &source, &session.user, &mut notices)?, source))
+    };
+    let prepared = prepared.await;
+    for notice in notices {
+        session.send_notice(notice).await;
+    }
+    prepared
+}
+
 #[derive(Debug)]
 struct RunRestore(RestoreRequest);
 
@@ -113,7 +137,7 @@ impl AdminStatement for RunRestore {
                 .operation_started(tag, CommandResult::Operation { id: known.id, database: known.database })
                 .await;
         }
-        let PreparedRestore { command, .. } = prepare(session, request).await?;
+        let (command, _) = prepare(session, request).await?;
         let mut notices =
             vec![format!("restoring {}", command.facts.get(RESTORED_FROM).map_or("", String::as_str))];
         if let Some(server) = command.former_server.as_ref().map(|former| &former.server) {
@@ -125,9 +149,8 @@ impl AdminStatement for RunRestore {
         if command.order.replaces.is_some() {
             notices.push(format!("{target} stays as it is until the restore ends; UNDO RESTORE DATABASE {target} brings it back after that"));
         }
-        let what = format!("restore database {} to {target}", request.name);
         let command = Command::Backup(BackupCommand::Restore(Box::new(command)));
-        let applied = session.propose_once(&what, request.key.as_ref(), command).await?;
+        let applied = session.propose_once(request.key.as_ref(), command).await?;
         for notice in notices {
             session.notice(notice).await;
         }
@@ -140,12 +163,17 @@ struct ExplainRestore(RestoreRequest);
 
 #[async_trait::async_trait]
 impl AdminStatement for ExplainRestore {
+    fn permission(&self, of_spec: Permission, _: &str) -> Permission {
+        // The node would take its credentials to any address.
+        if matches!(self.0.origin, RestoreOrigin::Foreign(_)) { Permission::ADMIN } else { of_spec }
+    }
+
     fn columns(&self) -> &'static [Column] {
         EXPLAIN_COLUMNS
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let PreparedRestore { command, source } = prepare(session, &self.0).await?;
+        let (command, source) = prepare(session, &self.0).await?;
         let (found, map) = (&source.restore, session.context.map());
         let (base_bytes, log_bytes) = (found.base_bytes, found.end.since(found.plan.base.start));
         let proof = source
@@ -180,10 +208,6 @@ struct UndoRestore(DatabaseName);
 
 #[async_trait::async_trait]
 impl AdminStatement for UndoRestore {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (super::source::current(session).await?.0, &self.0);
         let database = lookup::database(&map, name)?.id;
@@ -209,7 +233,7 @@ impl AdminStatement for UndoRestore {
         let (coordinator, now_ms) = (session.context.node(), session.context.now_ms());
         let by = format!("operator {}, by an undo", session.user);
         let command = Command::Backup(BackupCommand::Undo { database, coordinator, by, now_ms });
-        session.propose(&format!("undo restore database {name}"), command).await?;
+        session.propose(command).await?;
         session
             .notice(format!(
                 "the restored database is kept as the dropped database {database} (SHOW DROPPED)"

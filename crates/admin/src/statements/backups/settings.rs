@@ -1,15 +1,16 @@
 //! The settings `archive…` of the cluster, a server or a database, and `SHOW ARCHIVE`.
 
 use super::source;
-use crate::language::cursor::{DatabaseName, TokenCursor};
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::statements::{StatementSpec, lookup};
+use crate::statements::StatementSpec;
 use quorate_archive::keys::public_key;
 use quorate_archive::store::address::{StoreAddress, StoreKind};
 use quorate_backup::Backups;
 use quorate_model::backups::settings::{ArchiveOwner, ArchivePolicy, ArchiveSetting, NONE};
-use quorate_model::{BackupCommand, Command, Facts, PartitionMap, SqlError};
+use quorate_model::{BackupCommand, Command, DatabaseName, Facts, PartitionMap, SqlError, lookup};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "ARCHIVE"],
+    permission: Permission::VIEWER,
     syntax: "SHOW ARCHIVE",
     help: "lists the settings of backups: the cluster's, and those that a server or a database has for itself",
     example: "SHOW ARCHIVE",
@@ -114,10 +116,6 @@ struct SetArchive {
 
 #[async_trait::async_trait]
 impl AdminStatement for SetArchive {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups) = source::current(session).await?;
         let (tag, before) = self.policy(&map)?;
@@ -126,7 +124,7 @@ impl AdminStatement for SetArchive {
         }
         let (owner, setting, value) = (self.owner.clone(), self.setting, self.value.clone());
         let what = format!("{} {}", tag.to_lowercase(), setting.name());
-        session.propose(&what, Command::Backup(BackupCommand::Set { owner, setting, value })).await?;
+        session.propose(Command::Backup(BackupCommand::Set { owner, setting, value })).await?;
         let map = session.fresh_map().await;
         tell_consequences(session, &before, &self.policy(&map)?.1).await;
         Ok(StatementResult::Done(tag))

@@ -1,18 +1,20 @@
 //! `SHOW BACKUPS`: each database's archive, from the map and the primaries' nodes. It asks no store.
 
-use super::source;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::statements::{StatementSpec, lookup};
+use crate::statements::StatementSpec;
 use crate::timestamp::iso8601;
 use quorate_backup::ArchiveStatus;
+use quorate_backup::restore_plan::is_dropped;
 use quorate_model::backups::{ArchiveLife, ArchiveRecord, LogGap};
-use quorate_model::{Database, PartitionMap, Phase, SqlError};
+use quorate_model::{Database, DatabaseName, PartitionMap, Phase, SqlError, lookup};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "BACKUPS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW BACKUPS [s.d]",
     help: "lists each database's archive, and those of dropped databases: what can be restored, and when that was last proved",
     example: "SHOW BACKUPS",
@@ -45,7 +47,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 #[derive(Debug)]
-struct ShowBackups(Option<crate::language::cursor::DatabaseName>);
+struct ShowBackups(Option<DatabaseName>);
 
 #[async_trait::async_trait]
 impl AdminStatement for ShowBackups {
@@ -78,7 +80,7 @@ impl AdminStatement for ShowBackups {
         let dropped = map
             .backups
             .all()
-            .filter(|record| source::is_dropped(&map, record) && is_meant(&record.server, &record.name));
+            .filter(|record| is_dropped(&map, record) && is_meant(&record.server, &record.name));
         rows.extend(dropped.map(|record| ended_row(&map, (&record.server, &record.name), record)));
         if let Some(name) = self.0.as_ref().filter(|_| rows.is_empty()) {
             lookup::database(&map, name)?;
@@ -134,7 +136,7 @@ fn ended_row(map: &PartitionMap, names: (&str, &str), record: &ArchiveRecord) ->
         ArchiveLife::Ended { at_ms, until_ms, unfinished } => {
             let has_base = record.contents.as_ref().is_some_and(|contents| contents.base.is_some());
             let is_complete = has_base && unfinished.as_ref().is_some_and(BTreeSet::is_empty);
-            let state = if source::is_dropped(map, record) { "dropped" } else { "ended" };
+            let state = if is_dropped(map, record) { "dropped" } else { "ended" };
             let detail =
                 format!("it ended at {}, and is deleted after {}", iso8601(*at_ms), iso8601(*until_ms));
             (state, is_complete.then_some(*at_ms), detail)

@@ -1,18 +1,21 @@
 //! `SHOW RESTORE POINTS`: what the stores hold now.
 
-use super::point::{at_ms, shown};
-use super::source::{self, ForeignArchive};
-use crate::language::cursor::DatabaseName;
+use super::source;
+use crate::permission::Permission;
 use crate::result::{Column, ResultRow, ResultValue, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::statements::{StatementSpec, lookup};
+use crate::statements::StatementSpec;
+use quorate_backup::restore_plan::{
+    ForeignArchive, at_ms, is_dropped, no_archive, of_database, of_dropped, shown,
+};
 use quorate_backup::{ArchiveSource, Backups, SourceBranch, windows};
 use quorate_model::backups::NamedPoint;
-use quorate_model::{PartitionMap, SqlError};
+use quorate_model::{DatabaseName, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "RESTORE", "POINTS"],
+    permission: Permission::VIEWER,
     syntax: "SHOW RESTORE POINTS [s.d] [FROM ARCHIVE 'address' [RECOVERY KEY 'AGE-SECRET-KEY-1…']]",
     help: "lists the intervals that can be restored, the gaps between them, and named points, by reading the stores; \
         FROM ARCHIVE takes an admin, and lists what a store holds of any cluster",
@@ -22,7 +25,7 @@ pub const SPEC: StatementSpec = StatementSpec {
             |cursor: &crate::language::cursor::TokenCursor<'_>| cursor.peek_word() == Some("from");
         let name =
             if cursor.peek().is_none() || is_foreign(cursor) { None } else { Some(cursor.database()?) };
-        let foreign = if cursor.accept("FROM") { Some(ForeignArchive::read(cursor)?) } else { None };
+        let foreign = if cursor.accept("FROM") { Some(source::read_foreign(cursor)?) } else { None };
         Ok(Arc::new(ShowPoints { name, foreign }))
     },
 };
@@ -56,6 +59,11 @@ struct ShowPoints {
 
 #[async_trait::async_trait]
 impl AdminStatement for ShowPoints {
+    fn permission(&self, of_spec: Permission, _: &str) -> Permission {
+        // The node would take its credentials to any address.
+        if self.foreign.is_some() { Permission::ADMIN } else { of_spec }
+    }
+
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
@@ -88,13 +96,13 @@ impl ShowPoints {
         let mut records = Vec::from_iter(map.backups.all().filter(|record| !record.is_deleting()));
         if let Some(name) = &self.name {
             let database = map.database_named(&name.server, &name.database);
-            records = database.into_iter().flat_map(|database| source::of_database(map, database)).collect();
-            records.extend(source::of_dropped(map, name));
+            records = database.into_iter().flat_map(|database| of_database(map, database)).collect();
+            records.extend(of_dropped(map, name));
             records.reverse();
             if records.is_empty() {
                 return Err(lookup::database(map, name)
                     .err()
-                    .unwrap_or_else(|| source::no_archive(&name.to_string())));
+                    .unwrap_or_else(|| no_archive(&name.to_string())));
             }
             if let Some(database) = database
                 .filter(|database| map.backups.written(database.id).is_some_and(|record| !record.is_failing))
@@ -104,8 +112,7 @@ impl ShowPoints {
             }
         }
         let named = |record: &quorate_model::backups::ArchiveRecord| {
-            let database =
-                map.databases.get(&record.id.database).filter(|_| !source::is_dropped(map, record));
+            let database = map.databases.get(&record.id.database).filter(|_| !is_dropped(map, record));
             let name = database.map_or(&record.name, |database| &database.name).clone();
             (ArchiveSource { name, ..ArchiveSource::of(record) }, record.points.clone())
         };

@@ -1,12 +1,13 @@
 //! `PAUSE`, `RESUME` and `RECONNECT`.
 
 use super::session_control;
-use crate::language::cursor::{DatabaseName, TokenCursor};
+use crate::language::cursor::TokenCursor;
 use crate::language::lexer::AdminToken;
-use crate::result::{Column, StatementResult};
+use crate::permission::Permission;
+use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use crate::statements::{StatementSpec, lookup};
-use quorate_model::{DatabaseId, SqlError};
+use crate::statements::StatementSpec;
+use quorate_model::{DatabaseId, DatabaseName, SqlError, lookup};
 use quorate_proxy::SessionControl;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 pub const PAUSE: StatementSpec = StatementSpec {
     words: &["PAUSE"],
+    permission: Permission::OPERATOR,
     syntax: "PAUSE [s.d]",
     help: "makes this node's clients wait, and returns when none has a server connection any more",
     example: "PAUSE shop.app",
@@ -22,6 +24,7 @@ pub const PAUSE: StatementSpec = StatementSpec {
 
 pub const RESUME: StatementSpec = StatementSpec {
     words: &["RESUME"],
+    permission: Permission::OPERATOR,
     syntax: "RESUME [s.d]",
     help: "ends the pause of that database, or else all pauses",
     example: "RESUME shop.app",
@@ -30,6 +33,7 @@ pub const RESUME: StatementSpec = StatementSpec {
 
 pub const RECONNECT: StatementSpec = StatementSpec {
     words: &["RECONNECT"],
+    permission: Permission::OPERATOR,
     syntax: "RECONNECT [s.d]",
     help: "replaces this node's server connections: idle ones at once, others when their transaction ends",
     example: "RECONNECT shop.app",
@@ -68,10 +72,6 @@ fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn Admi
 
 #[async_trait::async_trait]
 impl AdminStatement for OrderProxy {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (control, map) = (session_control(session)?, session.context.map());
         let database =

@@ -1,17 +1,16 @@
 //! An admin connection after its login: the simple and the extended query protocol, by pgwire.
 
-use super::auth::AdminCaller;
-use super::context::AdminContext;
-use super::identity::{PGBOUNCER_DATABASE, SERVER_VERSION};
-use super::journal::Journal;
-use super::parser::{self, ParsedStatement};
+use super::encoding::{error_info, fields, user_error};
 use super::prepared::PreparedBytes;
-use super::result::{StatementResult, fields};
-use super::statement::{NOTICE_QUEUE, StatementContext};
-use super::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
+use crate::auth::AdminCaller;
+use crate::execute::Executor;
+use crate::identity::{PGBOUNCER_DATABASE, SERVER_VERSION};
+use crate::parser::{self, ParsedStatement};
+use crate::result::StatementResult;
+use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use async_trait::async_trait;
 use futures::{Sink, SinkExt, StreamExt};
-use pgwire::api::auth::{DefaultServerParameterProvider, finish_authentication};
+use pgwire::api::auth::{DefaultServerParameterProvider, ServerParameterProvider, finish_authentication};
 use pgwire::api::portal::{Format, Portal};
 use pgwire::api::query::{ExtendedQueryHandler, SimpleQueryHandler};
 use pgwire::api::results::{FieldInfo, Response};
@@ -21,46 +20,37 @@ use pgwire::api::{
     ClientInfo, ClientPortalStore, ConnectionManager, DefaultClient, METADATA_USER, NoopHandler,
     PidSecretKeyGenerator, RandomPidSecretKeyGenerator, Type,
 };
-use pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
+use pgwire::error::{PgWireError, PgWireResult};
 use pgwire::messages::startup::SecretKey;
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
 use pgwire::tokio::server::{PgWireMessageServerCodec, process_error, process_message};
-use quorate_model::access::OrderOutcome;
-use quorate_model::{OperatorRole, SqlError};
+use quorate_model::SqlError;
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::pipe::stream::Stream;
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_util::codec::Framed;
 
-/// Statement timeout. A WAIT OPERATION that exceeds it can be repeated.
-pub const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// Notices that may wait to be sent to one client.
+const NOTICE_QUEUE: usize = 16;
 /// A longer message ends the connection; pgwire would collect a gigabyte. Queries are refused well below it.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// What the sessions of one admin port share.
 pub struct AdminSessions {
-    context: Arc<dyn AdminContext>,
-    journal: Arc<Journal>,
-    /// The login of the node's file.
-    file_user: String,
+    executor: Arc<Executor>,
     cancels: Arc<ConnectionManager>,
     keys: RandomPidSecretKeyGenerator,
 }
 
 impl AdminSessions {
-    pub fn new(context: Arc<dyn AdminContext>, journal: Arc<Journal>, file_user: String) -> AdminSessions {
-        AdminSessions {
-            context,
-            journal,
-            file_user,
-            cancels: Arc::new(ConnectionManager::new()),
-            keys: Default::default(),
-        }
+    pub fn new(executor: Executor) -> AdminSessions {
+        let cancels = Arc::new(ConnectionManager::new());
+        AdminSessions { executor: Arc::new(executor), cancels, keys: Default::default() }
     }
 
     pub async fn cancel(&self, pid: i32, secret: Vec<u8>) {
@@ -84,17 +74,12 @@ impl AdminSessions {
         let (reader, writer) = tokio::io::split(stream);
         let mut socket =
             Framed::new(tokio::io::join(reader.take(0), writer), PgWireMessageServerCodec::new(client));
-        let mut parameters = DefaultServerParameterProvider::default();
-        parameters.server_version = SERVER_VERSION.to_owned();
-        parameters.is_superuser = false;
-        if finish_authentication(&mut socket, &parameters).await.is_err() {
+        if finish_authentication(&mut socket, &ServerParameters).await.is_err() {
             return;
         }
-        let (context, journal, file_user) =
-            (self.context.clone(), self.journal.clone(), self.file_user.clone());
         let table = if startup.database == PGBOUNCER_DATABASE { PGBOUNCER_STATEMENTS } else { STATEMENTS };
         let (statements, unused) = (
-            Arc::new(StatementHandler { context, journal, caller, file_user, table }),
+            Arc::new(StatementHandler { executor: self.executor.clone(), caller, table }),
             Arc::new(NoopHandler),
         );
         let mut prepared = PreparedBytes::default();
@@ -125,94 +110,48 @@ impl AdminSessions {
     }
 }
 
+struct ServerParameters;
+
+impl ServerParameterProvider for ServerParameters {
+    fn server_parameters<C: ClientInfo>(&self, client: &C) -> Option<HashMap<String, String>> {
+        let mut defaults = DefaultServerParameterProvider::default();
+        (defaults.server_version, defaults.is_superuser) = (SERVER_VERSION.to_owned(), false);
+        let mut all = defaults.server_parameters(client)?;
+        // pgwire reports it only if its own SCRAM is compiled.
+        all.insert("scram_iterations".to_owned(), "4096".to_owned());
+        Some(all)
+    }
+}
+
 struct StatementHandler {
-    context: Arc<dyn AdminContext>,
-    journal: Arc<Journal>,
+    executor: Arc<Executor>,
     caller: AdminCaller,
-    file_user: String,
     table: &'static [StatementSpec],
 }
 
 impl StatementHandler {
-    /// Runs one statement if the caller's role allows it, and records it if it is an order.
-    async fn run<C>(&self, client: &mut C, parsed: &ParsedStatement) -> PgWireResult<StatementResult>
+    /// Sends the statement's notices as they arrive.
+    async fn run<C>(&self, client: &mut C, statement: &ParsedStatement) -> PgWireResult<StatementResult>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let name = &self.caller.name;
-        let Some(role) = self.caller.role(&self.context.map()) else {
-            let error =
-                SqlError::login_refused(format!("operator \"{name}\" was dropped, or has a new password"));
-            return Err(user_error(error.hint("Log in again.").fatal()));
-        };
-        let needed = parsed.permission.role_for(name);
-        let is_recorded = parsed.permission.is_order || role < needed;
-        let is_minor = role < needed || needed == OperatorRole::Viewer;
-        let entry = is_recorded.then(|| self.journal.begin(&self.caller, &parsed.text, is_minor));
-        let (outcome, result) = if role < needed {
-            let message = format!(
-                "permission denied: this takes the role {}, and \"{name}\" has {}",
-                needed.name(),
-                role.name()
-            );
-            let error =
-                SqlError::permission_denied(message).hint("An admin can change that with ALTER OPERATOR.");
-            (OrderOutcome::Denied, Err(error))
-        } else {
-            let result = self.execute(client, parsed, role).await?;
-            (super::journal::outcome(&result), result)
-        };
-        if let Some(entry) = entry {
-            entry.end(outcome).await;
-        }
-        result.map_err(user_error)
-    }
-
-    /// Sends the statement's notices as they arrive. The outer error is the connection's.
-    async fn execute<C>(
-        &self,
-        client: &mut C,
-        statement: &ParsedStatement,
-        role: OperatorRole,
-    ) -> PgWireResult<Result<StatementResult, SqlError>>
-    where
-        C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
-    {
+        let message = |notice| PgWireBackendMessage::NoticeResponse(error_info(notice).into());
         let (notices, mut waiting) = mpsc::channel(NOTICE_QUEUE);
-        let (context, user, file_user) =
-            (self.context.clone(), self.caller.name.clone(), self.file_user.clone());
-        let session = StatementContext { context, user, role, file_user, notices };
-        let running = tokio::time::timeout(STATEMENT_LIMIT, statement.run(&session));
+        let running = self.executor.execute(&self.caller, statement, notices);
         tokio::pin!(running);
         let result = loop {
             tokio::select! {
                 biased;
-                Some(notice) = waiting.recv() => client.send(PgWireBackendMessage::NoticeResponse(error_info(notice).into())).await?,
+                Some(notice) = waiting.recv() => client.send(message(notice)).await?,
                 result = &mut running => break result,
             }
         };
         while let Ok(notice) = waiting.try_recv() {
-            client.feed(PgWireBackendMessage::NoticeResponse(error_info(notice).into())).await?;
+            client.feed(message(notice)).await?;
         }
-        Ok(result.unwrap_or_else(|_| {
-            Err(SqlError::cancelled("the statement took longer than the admin port allows")
-                .hint("SHOW OPERATIONS shows what is still running."))
-        }))
+        result.map_err(user_error)
     }
-}
-
-fn error_info(error: SqlError) -> ErrorInfo {
-    let SqlError { severity, code, message, detail, hint, position } = error;
-    let mut info = ErrorInfo::new(severity.to_owned(), code.into_owned(), message);
-    info.severity_nonlocalized = Some(severity.to_owned());
-    (info.detail, info.hint, info.position) = (detail, hint, position.map(|at| at.to_string()));
-    info
-}
-
-fn user_error(error: SqlError) -> PgWireError {
-    PgWireError::UserError(Box::new(error_info(error)))
 }
 
 #[async_trait]

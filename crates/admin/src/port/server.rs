@@ -1,11 +1,11 @@
 //! The admin port's listeners and its login. The login is the client port's, which buffers next to nothing; pgwire gets
 //! only connections that have passed it.
 
-use super::auth::{AdminCaller, AdminLogin};
-use super::context::AdminContext;
-use super::identity::{DATABASE, PGBOUNCER_DATABASE};
-use super::journal::Journal;
 use super::session::AdminSessions;
+use crate::auth::{AdminCaller, AdminLogin};
+use crate::context::AdminContext;
+use crate::execute::Executor;
+use crate::identity::{DATABASE, PGBOUNCER_DATABASE};
 use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
 use quorate_proxy::codec::startup::Startup;
@@ -47,7 +47,7 @@ impl AdminServer {
         let [operators, of_file, of_socket] = [(); 3].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
         let login_limit = rules.login_limit.min(LOGIN_LIMIT);
         Arc::new(AdminServer {
-            sessions: AdminSessions::new(context.clone(), Journal::new(context.clone()), login.user.clone()),
+            sessions: AdminSessions::new(Executor::new(context.clone(), login.user.clone())),
             context,
             login,
             port: Door::new("admin", DoorRules { login_limit, ..rules }, MAX_LOGINS),

@@ -1,40 +1,48 @@
-//! Turns a restore's request into the map's command, or refuses it before anything is fetched.
+//! Turns a restore's request into the map's command, or refuses it before anything is fetched. Pure.
 
-use super::finding::{self, FoundSource};
-use super::syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
-use crate::statement::StatementContext;
-use crate::statements::backups::point::shown;
-use crate::statements::backups::source;
-use crate::statements::create_database::CreateDatabase;
-use crate::statements::lookup;
-use quorate_fleet::SpecialNeeds;
-use quorate_model::backups::{NewRestore, RESTORED_FROM, Replacement, RestoreOrder};
-use quorate_model::disk::Size;
+use super::request::{RestoreGoal, RestoreOrigin, RestoreRequest, shown};
+use crate::{DatabaseDescription, FoundRestore};
+use quorate_fleet::{Layout, Placement, SpecialNeeds};
+use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replacement, RestoreOrder};
 use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
 use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
-use quorate_model::{CommandError, Database, Facts, NodeId, PartitionMap, SqlError, postgres};
+use quorate_model::{
+    CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError, lookup, postgres,
+};
 
-pub struct PreparedRestore {
-    pub command: NewRestore,
-    pub source: FoundSource,
+pub struct FoundSource {
+    pub restore: FoundRestore,
+    pub description: DatabaseDescription,
+    /// If the map has it.
+    pub record: Option<ArchiveRecord>,
 }
 
-pub async fn prepare(
-    session: &StatementContext,
+/// The cluster at the time of the request.
+pub struct ClusterState<'a> {
+    pub map: &'a PartitionMap,
+    pub layout: Layout<'a>,
+    pub reports: Vec<ReplicaReport>,
+    pub now_ms: u64,
+}
+
+pub fn prepare(
+    cluster: &ClusterState<'_>,
     request: &RestoreRequest,
-) -> Result<PreparedRestore, SqlError> {
-    let (map, backups) = source::current(session).await?;
-    let (target, replaced) = (request.target(), replaced_by(&map, request)?);
-    let source = finding::find(session, (&map, &backups), request).await?;
+    source: &FoundSource,
+    operator: &str,
+    notices: &mut Vec<SqlError>,
+) -> Result<NewRestore, SqlError> {
+    let map = cluster.map;
+    let (target, replaced) = (request.target(), replaced_by(map, request)?);
     let (found, about) = (&source.restore, &source.description);
     if let Some(database) = replaced.filter(|_| request.goal == RestoreGoal::Recovery) {
-        check_no_copy_is_ahead(session, &map, database, &source).await?;
+        check_no_copy_is_ahead(cluster, database, source)?;
     }
     let server = map.server_named(&target.server);
     if target.server != about.server.name {
-        lookup::server(&map, &target.server)?;
+        lookup::server(map, &target.server)?;
     }
     if let Some(server) = server.filter(|server| server.admin != about.server.admin) {
         let (name, theirs, ours) = (&server.name, &about.server.admin, &server.admin);
@@ -46,14 +54,14 @@ pub async fn prepare(
         )));
     }
     let is_same_server =
-        about.is_of_cluster(&map) && server.is_some_and(|server| server.id == about.server.id);
+        about.is_of_cluster(map) && server.is_some_and(|server| server.id == about.server.id);
     let mut facts = about.facts.clone();
     if target.database != about.name {
         facts.remove(BY_TENANT);
     }
     // What takes a database's place keeps that one's settings, wherever its data is from.
     let owner = replaced.or(map.databases.get(&about.id).filter(|_| is_same_server));
-    let kept = owner.and_then(|owner| quorate_backup::DatabaseDescription::of(&map, owner));
+    let kept = owner.and_then(|owner| DatabaseDescription::of(map, owner));
     let settings = kept.as_ref().map(|kept| kept.settings.clone());
     // A tier of a dropped database may be gone.
     let former = || {
@@ -71,18 +79,19 @@ pub async fn prepare(
     facts.extend(
         [(IS_NEW, "yes".to_owned()), (RESTORED_FROM, origin)].map(|(name, value)| (name.to_owned(), value)),
     );
-    let placement = place(session, &map, request, &source, &mut facts).await?;
+    let placement = place(cluster, request, source, &mut facts, notices)?;
     let only_if_lost = request.goal == RestoreGoal::Recovery;
-    let by = format!("operator {}, by a restore", session.user);
+    let by = format!("operator {operator}, by a restore");
     let former_server = about.former_server();
     let has_its_roles =
         is_same_server || server.is_none_or(|server| former_server.is_continued_by(&map.backups, server.id));
     if !has_its_roles {
         let what = "the roles in the data are not those of that server: they stay the database's own";
-        session.warn(format!("{what}, and the passwords of the restored time log in")).await;
+        notices.push(SqlError::warning(format!("{what}, and the passwords of the restored time log in")));
     }
     if map.policy_over(Some(&facts), server.map(|server| server.id)).address.is_none() {
-        session.notice(format!("{target} will have no backups until an archive is set for it")).await;
+        notices
+            .push(SqlError::notice(format!("{target} will have no backups until an archive is set for it")));
     }
     let order = RestoreOrder {
         source: found.source.place.clone(),
@@ -91,7 +100,7 @@ pub async fn prepare(
         is_same_server: has_its_roles,
         replaces: replaced.map(|database| Replacement { database: database.id, only_if_lost, by }),
     };
-    let command = NewRestore {
+    Ok(NewRestore {
         server: target.server.clone(),
         name: target.database.clone(),
         former_server: server.is_none().then_some(former_server),
@@ -99,13 +108,12 @@ pub async fn prepare(
         facts,
         options: kept.map_or(about.options, |kept| kept.options),
         order,
-        now_ms: session.context.now_ms(),
-    };
-    Ok(PreparedRestore { command, source })
+        now_ms: cluster.now_ms,
+    })
 }
 
 /// Also checks that the name can be had.
-fn replaced_by<'m>(
+pub(super) fn replaced_by<'m>(
     map: &'m PartitionMap,
     request: &RestoreRequest,
 ) -> Result<Option<&'m Database>, SqlError> {
@@ -142,13 +150,12 @@ fn replaced_by<'m>(
 }
 
 /// Whoever has a copy with later commits loses less by an ordinary forced recovery.
-async fn check_no_copy_is_ahead(
-    session: &StatementContext,
-    map: &PartitionMap,
+fn check_no_copy_is_ahead(
+    cluster: &ClusterState<'_>,
     database: &Database,
     source: &FoundSource,
 ) -> Result<(), SqlError> {
-    let reports = session.context.reports().await;
+    let ClusterState { map, reports, .. } = cluster;
     let mut usable =
         reports.iter().filter(|report| database.members().contains(&report.replica) && report.is_healthy());
     let Some(ahead) = usable.find(|report| report.flush_lsn > source.restore.end) else { return Ok(()) };
@@ -162,41 +169,34 @@ async fn check_no_copy_is_ahead(
     )))
 }
 
-async fn place(
-    session: &StatementContext,
-    map: &PartitionMap,
+fn place(
+    cluster: &ClusterState<'_>,
     request: &RestoreRequest,
     source: &FoundSource,
     facts: &mut Facts,
+    notices: &mut Vec<SqlError>,
 ) -> Result<Vec<NodeId>, SqlError> {
-    let (found, name) = (&source.restore, request.target().clone());
+    let (found, name) = (&source.restore, request.target());
     let objective = facts
         .iter()
         .filter_map(|(name, value)| Some((name.strip_prefix(FACT_PREFIX)?.to_owned(), value.clone())));
-    let statement = CreateDatabase { name, objective: objective.collect(), key: None };
     let needs = facts.get(NEEDS).into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect();
     let bytes = found.base_bytes + found.end.since(found.plan.log.start);
     let special = SpecialNeeds { needs, template: None, restored: Some((found.major, bytes)) };
-    let (nodes, first) = statement.place(session, map, &special).await.map_err(|error| match &*error.code {
-        SqlError::NOT_SUPPORTED => {
-            let (major, size) = (found.major, Size(bytes));
-            SqlError::no_resources( format!("{} needs three nodes in different fault domains, each with PostgreSQL {major} and room for {size}", statement.name))
-                .hint("SHOW NODES lists their majors and disks. The limit of a disk is disk_limit_percent.")
-        }
-        _ => error,
-    })?;
+    let Placement { nodes, facts: first, warnings } =
+        cluster.layout.place_database(name, &objective.collect(), &special)?;
+    notices.extend(warnings.iter().map(SqlError::from));
     // The indexes are sorted by the source's libraries, so its facts stay.
-    let (first, major) = (first.unwrap_or_default(), found.major);
+    let major = found.major;
     let differs = first.iter().any(|(name, value)| facts.get(name).is_some_and(|known| known != value));
     if differs && postgres::major_in(facts) == Some(major) {
-        let here = map.node_collations(nodes[0], major).unwrap_or_default();
+        let here = cluster.map.node_collations(nodes[0], major).unwrap_or_default();
         let remedy = format!(
-            "REINDEX those that use such a collation, and run ALTER DATABASE {} REFRESH COLLATION VERSION",
-            statement.name
+            "REINDEX those that use such a collation, and run ALTER DATABASE {name} REFRESH COLLATION VERSION"
         );
-        session
-            .warn(format!("the indexes were not sorted by these nodes' libraries ({here}); {remedy}"))
-            .await;
+        notices.push(SqlError::warning(format!(
+            "the indexes were not sorted by these nodes' libraries ({here}); {remedy}"
+        )));
     }
     *facts = first.into_iter().chain(std::mem::take(facts)).collect();
     Ok(nodes)

@@ -1,33 +1,45 @@
 //! Finds the archive and the exact point that a restore means. It never settles for another.
 
-use super::syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
-use crate::statement::StatementContext;
-use crate::statements::backups::point::{at_ms, shown};
-use crate::statements::backups::source::{self, ForeignArchive};
-use crate::statements::lookup;
+use super::preparing::{FoundSource, replaced_by};
+use super::records;
+use super::request::{ForeignArchive, RestoreGoal, RestoreOrigin, RestoreRequest, at_ms, shown};
+use crate::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
-use quorate_backup::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
+use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
-use quorate_model::{PartitionMap, SqlError};
+use quorate_model::{PartitionMap, SqlError, lookup};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
 
-pub struct FoundSource {
-    pub restore: FoundRestore,
-    pub description: DatabaseDescription,
-    /// If the map has it.
-    pub record: Option<ArchiveRecord>,
+/// The voters of a database that was dropped a moment ago store the end of its WAL.
+pub async fn wait_until_finished(
+    mut map: watch::Receiver<Arc<PartitionMap>>,
+    ids: &[ArchiveId],
+    now_ms: impl Fn() -> u64,
+) {
+    let left_ms = |map: &PartitionMap| {
+        let records = ids.iter().filter_map(|id| map.backups.get(*id));
+        records.map(|record| record.finish_wait_ms(now_ms())).max().unwrap_or(0)
+    };
+    let limit = Duration::from_millis(left_ms(&map.borrow()));
+    let _ = tokio::time::timeout(limit, map.wait_for(|map| left_ms(map) == 0)).await.is_ok();
 }
 
+/// Refuses a name that cannot be had before it reads the store.
 pub async fn find(
-    session: &StatementContext,
-    (map, backups): (&PartitionMap, &Backups),
+    backups: &Backups,
+    map: &PartitionMap,
     request: &RestoreRequest,
+    notices: &mut Vec<SqlError>,
 ) -> Result<FoundSource, SqlError> {
-    let target = request.point.target(session.context.now_ms());
+    replaced_by(map, request)?;
+    let target = request.point.target(unix_ms());
     if let RestoreOrigin::Foreign(foreign) = &request.origin {
         let restore =
             backups.find(&foreign_sources(backups, request, foreign, &target).await?, &target).await?;
-        warn_if_cut_short(session, &restore).await;
+        warn_if_cut_short(notices, &restore);
         return Ok(FoundSource {
             description: backups.description(&restore.source).await?,
             restore,
@@ -35,8 +47,8 @@ pub async fn find(
         });
     }
     let ids = archives_meant(map, request, &target)?;
-    source::wait_until_finished(session, &ids).await;
-    let map = session.context.map();
+    wait_until_finished(backups.0.parts.map.watch(), &ids, unix_ms).await;
+    let map = backups.0.parts.map.last_known();
     let records = Vec::from_iter(ids.iter().filter_map(|id| map.backups.get(*id)));
     let sources = Vec::from_iter(records.iter().map(|record| ArchiveSource::of(record)));
     let written =
@@ -51,9 +63,8 @@ pub async fn find(
     if let Some(database) = written.filter(|_| has_primary && found.as_ref().is_none_or(may_be_too_new)) {
         match backups.flush(database).await {
             Ok(ms) => (found, flushed_ms) = (None, Some(ms)),
-            Err(why) => {
-                session.warn(format!("the last commits may be missing from the archive: {why}")).await
-            }
+            Err(why) => notices
+                .push(SqlError::warning(format!("the last commits may be missing from the archive: {why}"))),
         }
     }
     let restore = match found {
@@ -65,16 +76,16 @@ pub async fn find(
             return Err(SourceError::Refused(PlanRefusal::GapBeforeLatest(restore.end)).into());
         }
         Some(_) => {}
-        None => warn_if_cut_short(session, &restore).await,
+        None => warn_if_cut_short(notices, &restore),
     }
     let record =
         records.iter().find(|record| record.place == restore.source.place).map(|record| (*record).clone());
     if target == RestoreTarget::Latest && written.is_none() && restore.source.complete_until.is_none() {
-        session.warn("the archive has ended, and may lack the last commits before that".to_owned()).await;
+        notices.push(SqlError::warning("the archive has ended, and may lack the last commits before that"));
     }
     let database = record
         .as_ref()
-        .filter(|record| !source::is_dropped(&map, record))
+        .filter(|record| !records::is_dropped(&map, record))
         .and_then(|record| map.databases.get(&record.id.database));
     let description = match database.and_then(|database| DatabaseDescription::of(&map, database)) {
         Some(description) => description,
@@ -83,15 +94,13 @@ pub async fn find(
     Ok(FoundSource { restore, description, record })
 }
 
-async fn warn_if_cut_short(session: &StatementContext, restore: &FoundRestore) {
+fn warn_if_cut_short(notices: &mut Vec<SqlError>, restore: &FoundRestore) {
     if restore.is_cut_short {
         let until = restore.as_of.map(|time| format!(", at {}", shown(time))).unwrap_or_default();
-        session
-            .warn(format!(
-                "the archive ends at {}{until}; later log was begun, and is not there",
-                restore.end
-            ))
-            .await;
+        notices.push(SqlError::warning(format!(
+            "the archive ends at {}{until}; later log was begun, and is not there",
+            restore.end
+        )));
     }
 }
 
@@ -101,7 +110,7 @@ fn archives_meant(
     request: &RestoreRequest,
     target: &RestoreTarget,
 ) -> Result<Vec<ArchiveId>, SqlError> {
-    let (name, mut dropped) = (&request.name, source::of_dropped(map, &request.name));
+    let (name, mut dropped) = (&request.name, records::of_dropped(map, &request.name));
     let mut records = Vec::new();
     if let RestoreOrigin::Dropped(id) = &request.origin {
         dropped.retain(|record| id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
@@ -126,7 +135,7 @@ fn archives_meant(
             true => error.hint("For a database of another cluster, add FROM ARCHIVE with its address."),
             false => error.hint(format!("It was dropped. RESTORE DROPPED DATABASE {name} restores it.")),
         })?;
-        records = source::of_database(map, database);
+        records = records::of_database(map, database);
         // A position or the latest means nothing in another database. A time or a name may be from before a restore.
         let is_own = matches!(target, RestoreTarget::Latest | RestoreTarget::Lsn(_));
         // A former server of the same name may have been another customer's.
@@ -158,7 +167,7 @@ fn archives_meant(
         }
     }
     if records.is_empty() {
-        return Err(source::no_archive(&name.to_string()));
+        return Err(records::no_archive(&name.to_string()));
     }
     Ok(records.iter().map(|record| record.id).collect())
 }

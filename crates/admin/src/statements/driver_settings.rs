@@ -7,35 +7,13 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
-pub const SET: StatementSpec = StatementSpec {
-    words: &["SET"],
-    syntax: "SET",
-    help: "",
-    example: "",
-    parse: |cursor| ignore(cursor, "SET"),
-};
-pub const RESET: StatementSpec = StatementSpec {
-    words: &["RESET"],
-    syntax: "RESET",
-    help: "",
-    example: "",
-    parse: |cursor| ignore(cursor, "RESET"),
-};
-pub const DISCARD: StatementSpec = StatementSpec {
-    words: &["DISCARD"],
-    syntax: "DISCARD",
-    help: "",
-    example: "",
-    parse: |cursor| ignore(cursor, "DISCARD ALL"),
-};
+pub const SET: StatementSpec = StatementSpec::for_drivers(&["SET"], |cursor| ignore(cursor, "SET"));
+pub const RESET: StatementSpec = StatementSpec::for_drivers(&["RESET"], |cursor| ignore(cursor, "RESET"));
+pub const DISCARD: StatementSpec =
+    StatementSpec::for_drivers(&["DISCARD"], |cursor| ignore(cursor, "DISCARD ALL"));
 /// psycopg sends it after a `DROP` or an `ALTER`, and does not use the names again.
-pub const DEALLOCATE: StatementSpec = StatementSpec {
-    words: &["DEALLOCATE"],
-    syntax: "DEALLOCATE",
-    help: "",
-    example: "",
-    parse: |cursor| ignore(cursor, "DEALLOCATE"),
-};
+pub const DEALLOCATE: StatementSpec =
+    StatementSpec::for_drivers(&["DEALLOCATE"], |cursor| ignore(cursor, "DEALLOCATE"));
 
 fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, SqlError> {
     while cursor.peek().is_some() {
@@ -49,10 +27,6 @@ struct Ignored(&'static str);
 
 #[async_trait::async_trait]
 impl AdminStatement for Ignored {
-    fn columns(&self) -> &'static [Column] {
-        &[]
-    }
-
     async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Done(self.0))
     }

@@ -1,10 +1,20 @@
 //! Resolves names in the map, with suggestions for unknown ones.
 
-use crate::language::cursor::DatabaseName;
-use crate::language::suggest::closest;
-use quorate_model::{
-    CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap, ServerId, SqlError,
-};
+use crate::suggest::closest;
+use crate::{CommandError, Database, DatabaseId, NodeRecord, PartitionMap, ServerId, SqlError};
+
+/// `server.database`
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DatabaseName {
+    pub server: String,
+    pub database: String,
+}
+
+impl std::fmt::Display for DatabaseName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.server, self.database)
+    }
+}
 
 pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, SqlError> {
     map.node_named(name).ok_or_else(|| {
@@ -59,8 +69,4 @@ fn with_suggestion<'a>(refusal: CommandError, name: &str, known: impl Iterator<I
         Some(near) => error.hint(format!("Did you mean \"{near}\"?")),
         None => error,
     }
-}
-
-pub fn node_name(map: &PartitionMap, node: NodeId) -> String {
-    map.name_of(node)
 }

@@ -1,0 +1,7 @@
+//! The admin port: logins and PostgreSQL's protocol. No other module knows pgwire.
+
+pub mod encoding;
+mod prepared;
+pub mod server;
+mod session;
+pub mod socket;

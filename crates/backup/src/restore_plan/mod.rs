@@ -1,0 +1,13 @@
+//! Turns the request for a restore into the map's command: [`find`] reads the store, and [`prepare`] decides.
+
+mod finding;
+mod preparing;
+mod records;
+mod request;
+
+pub use finding::{find, wait_until_finished};
+pub use preparing::{ClusterState, FoundSource, prepare};
+pub use records::{is_dropped, no_archive, of_database, of_dropped};
+pub use request::{
+    FORMS, ForeignArchive, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, at_ms, shown,
+};

@@ -1,0 +1,41 @@
+//! Finds archives in the map by their database. Pure.
+
+use quorate_model::backups::{ArchiveLife, ArchiveRecord};
+use quorate_model::{Database, DatabaseName, PartitionMap, SqlError};
+
+pub fn no_archive(name: &str) -> SqlError {
+    SqlError::wrong_state(format!("{name} has no archive"))
+        .hint("ALTER CLUSTER SET archive gives every database one. SHOW BACKUPS lists those that exist.")
+}
+
+/// The archives of dropped databases that had this name, the latest first.
+pub fn of_dropped<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Vec<&'m ArchiveRecord> {
+    let is_meant = |record: &&ArchiveRecord| {
+        (&record.server, &record.name) == (&name.server, &name.database)
+            && !record.is_deleting()
+            && is_dropped(map, record)
+    };
+    let mut all = Vec::from_iter(map.backups.all().filter(is_meant));
+    all.sort_by_key(|record| std::cmp::Reverse(recency(record)));
+    all
+}
+
+/// The archives of a database that exists, the one that it writes first.
+pub fn of_database<'m>(map: &'m PartitionMap, database: &Database) -> Vec<&'m ArchiveRecord> {
+    let mut all = Vec::from_iter(map.backups.of(database.id).filter(|record| !record.is_deleting()));
+    all.sort_by_key(|record| std::cmp::Reverse(recency(record)));
+    all
+}
+
+fn recency(record: &ArchiveRecord) -> (u64, u64) {
+    match record.life {
+        ArchiveLife::Ended { at_ms, .. } => (at_ms, record.id.number),
+        _ => (u64::MAX, record.id.number),
+    }
+}
+
+pub fn is_dropped(map: &PartitionMap, record: &ArchiveRecord) -> bool {
+    map.databases
+        .get(&record.id.database)
+        .is_none_or(|database| database.phase == quorate_model::Phase::Dropping)
+}

@@ -1,0 +1,117 @@
+//! Places a new database, or says why there is no place.
+
+use crate::layout::{Layout, NodeState};
+use crate::placement::{NewDatabase, PlacementError, SpecialNeeds};
+use crate::rules::Strictness;
+use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
+use quorate_model::{DatabaseName, Facts, NodeId, SqlError, needs};
+
+/// The primary and two secondaries.
+const COPIES: usize = 3;
+pub const DISK_HINT: &str =
+    "Make room, add a node, or raise the limit with ALTER CLUSTER SET disk_limit_percent.";
+
+#[derive(Debug, Default)]
+pub struct Placement {
+    /// The primary's first.
+    pub nodes: Vec<NodeId>,
+    /// Its major and collations. Empty while a node has not recorded its own: the primary's node adds them later.
+    pub facts: Facts,
+    pub warnings: Vec<CollationMismatch>,
+}
+
+impl Layout<'_> {
+    /// `objective` is what the database gets on top of its server's.
+    pub fn place_database(
+        &self,
+        name: &DatabaseName,
+        objective: &Facts,
+        special: &SpecialNeeds,
+    ) -> Result<Placement, SqlError> {
+        let map = self.map;
+        let inherited = map.server_named(&name.server).map(|server| map.server_objective(server.id));
+        let objective = map.layered(inherited.unwrap_or_default(), objective);
+        let promised = NewDatabase { copies: COPIES, objective, strictness: Strictness::All };
+        // The map has the last word on reservations, and refuses with the numbers.
+        let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
+        let anywhere = self.place_anywhere(&promised).or_else(|_| self.place_anywhere(&unpromised));
+        let nodes = anywhere.map_err(|error| no_place(name, error))?;
+        let is_plain = special.needs.is_empty() && special.template.is_none() && special.restored.is_none();
+        if is_plain && self.running().any(|node| map.offered_majors(node).is_none()) {
+            return Ok(Placement { nodes, ..Placement::default() });
+        }
+        let placed = [promised, unpromised].iter().find_map(|new| self.place_on_tested_major(new, special));
+        let (major, nodes) = placed.ok_or_else(|| self.unmet(name, special))?;
+        let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
+        let mismatch = |&node: &NodeId| {
+            let (database, expected, found) = (name.to_string(), collations(nodes[0]), collations(node));
+            (found != expected).then(|| CollationMismatch {
+                database,
+                expected,
+                node: map.name_of(node),
+                found,
+            })
+        };
+        let warnings = nodes.iter().filter_map(mismatch).collect();
+        Ok(Placement {
+            facts: map.facts_of_database_on(nodes[0], major).unwrap_or_default(),
+            nodes,
+            warnings,
+        })
+    }
+
+    fn running(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|node| node.state != NodeState::Down).map(|node| node.id)
+    }
+
+    /// There are enough nodes, but not with what the database needs.
+    fn unmet(&self, name: &DatabaseName, special: &SpecialNeeds) -> SqlError {
+        let map = self.map;
+        let lacks = |node: NodeId, need: &str| {
+            map.offered_majors(node).is_some_and(|all| all.iter().all(|major| map.lacks(node, *major, need)))
+        };
+        let lacking = special
+            .needs
+            .iter()
+            .find_map(|need| Some((need, self.running().find(|node| lacks(*node, need))?)));
+        if let Some((need, node)) = lacking {
+            let (need, node) = (needs::describe(need), map.name_of(node));
+            return SqlError::wrong_object_type(format!("{name} needs {need}, which node {node} lacks")).hint(
+                "Have it installed on all nodes. For most languages LOCALE_PROVIDER icu LOCALE 'de-DE' needs nothing.",
+            );
+        }
+        if special.template.is_some() {
+            return SqlError::no_resources(format!("there is no place for {name} beside its template")).hint(
+                "The node of the template's primary must take a copy, and each node needs room for one.",
+            );
+        }
+        if let Some((major, bytes)) = special.restored {
+            let each = format!("PostgreSQL {major} and room for {}", quorate_model::disk::Size(bytes));
+            return SqlError::no_resources(format!(
+                "{name} needs three nodes in different fault domains, each with {each}"
+            ))
+            .hint("SHOW NODES lists their majors and disks. The limit of a disk is disk_limit_percent.");
+        }
+        let offer = |node| {
+            format!("{}: {}", map.name_of(node), postgres::list(map.offered_majors(node).unwrap_or_default()))
+        };
+        let (offers, (oldest, newest)) =
+            (Vec::from_iter(self.running().map(offer)).join("; "), TESTED_MAJORS.into_inner());
+        let message =
+            format!("{name} needs the same tested PostgreSQL major in {COPIES} fault domains ({offers})");
+        SqlError::not_supported(message).hint(format!(
+            "Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
+        ))
+    }
+}
+
+fn no_place(name: &DatabaseName, PlacementError { found, lacks_disk, why }: PlacementError) -> SqlError {
+    let message = format!(
+        "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
+    );
+    match lacks_disk {
+        true => SqlError::disk_full(message).hint(DISK_HINT),
+        false => SqlError::no_resources(message)
+            .hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
+    }
+}
