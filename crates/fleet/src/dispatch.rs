@@ -4,7 +4,6 @@
 
 use crate::layout::{Layout, NodeState, Step};
 use crate::rules::{Objection, Strictness};
-use crate::settings::FleetSetting;
 use quorate_model::{
     Command, DatabaseId, DrainGoal, FleetCommand, OperationKind, PlanStep, StepAction, StepReason,
 };
@@ -50,7 +49,7 @@ pub fn next_commands(
             commands.push((Some(database), command));
         }
     }
-    let rest_until_ms = now_ms + 1_000 * u64::from(round.layout.settings[FleetSetting::Rest]);
+    let rest_until_ms = now_ms + 1_000 * u64::from(round.layout.settings.balance_rest_s);
     for (step, progress) in round.follow_plan() {
         match progress {
             StepProgress::Begins => {
@@ -90,8 +89,8 @@ impl<'l, 'a> Round<'l, 'a> {
 
     fn has_turn(&self, action: StepAction) -> bool {
         match action {
-            StepAction::Swap => self.swaps < self.layout.settings[FleetSetting::SwapsAtOnce],
-            StepAction::Move => self.moves < self.layout.settings[FleetSetting::MovesAtOnce],
+            StepAction::Swap => self.swaps < self.layout.settings.swaps_at_once,
+            StepAction::Move => self.moves < self.layout.settings.moves_at_once,
         }
     }
 

@@ -4,7 +4,6 @@ use crate::layout::load::Measure;
 use crate::layout::{Fit, Layout, NodeState, Step};
 use crate::planner::PlanScope;
 use crate::rules::Strictness;
-use crate::settings::FleetSetting;
 use quorate_model::disk::Size;
 use quorate_model::{Database, NodeId, PlanStep, StepAction, StepReason, Unit};
 
@@ -144,10 +143,7 @@ impl Layout<'_> {
             StepReason::FaultDomain => format!("{from} shares its fault domain with another copy"),
             StepReason::UpdateDomain => format!("{from} shares its update domain with another copy"),
             StepReason::DiskLimit => {
-                format!(
-                    "the disk of {from} is more than {} % full",
-                    self.settings[FleetSetting::DiskLimitPercent]
-                )
+                format!("the disk of {from} is more than {} % full", self.settings.disk_limit_percent)
             }
             StepReason::Promise => format!("{from} has promised more than it has"),
             StepReason::Drain => format!("{from} is drained"),

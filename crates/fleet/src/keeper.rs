@@ -4,7 +4,7 @@ use crate::dispatch::next_commands;
 use crate::layout::Layout;
 use crate::observations::Observations;
 use crate::planner::{PlanScope, plan};
-use crate::settings::{FleetSetting, FleetSettings};
+use crate::settings::FleetSettings;
 use quorate_model::{Command, DatabaseId, FleetCommand, NodeId, PartitionMap};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +126,7 @@ impl FleetKeeper {
 }
 
 fn quiet_ms(settings: &FleetSettings) -> u64 {
-    1_000 * u64::from(settings[FleetSetting::Quiet])
+    1_000 * u64::from(settings.balance_quiet_s)
 }
 
 fn log_line(map: &PartitionMap, command: &Command) -> String {

@@ -29,4 +29,4 @@ pub use observations::{CopyCondition, DatabaseObservation, NodeObservation, Obse
 pub use placement::{NewDatabase, PlacementError, SpecialNeeds};
 pub use planner::{PlanScope, plan};
 pub use rules::{Objection, Strictness};
-pub use settings::{BALANCE_MODE, FleetSetting, FleetSettings, RESERVED_DISK_FACT};
+pub use settings::{FleetSettings, RESERVED_DISK_FACT};

@@ -4,7 +4,6 @@ use crate::layout::load::{Measure, add};
 use crate::layout::{DatabaseEntry, Fit, Layout, NodeState};
 use crate::observations::CopyCondition;
 use crate::rules::{Objection, Strictness};
-use crate::settings::FleetSetting;
 use quorate_model::postgres::TESTED_MAJORS;
 use quorate_model::promises::Promised;
 use quorate_model::{Database, DatabaseId, NodeId, Objective, Phase};
@@ -227,7 +226,7 @@ impl Layout<'_> {
         rank: impl Fn(NodeId) -> Option<u32>,
     ) -> Option<NodeId> {
         let database = self.database(id)?;
-        let (entry, budget) = (&self.databases[database], self.settings[FleetSetting::RebuildsPerNode]);
+        let (entry, budget) = (&self.databases[database], self.settings.rebuilds_per_node);
         let (source, budget) = (entry.nodes[0], if is_blocked { 2 * budget } else { budget });
         if self.nodes[source].sending >= budget {
             return None;

@@ -1,7 +1,6 @@
 //! The hard rules: why a node may not take a copy or a primary.
 
 use crate::layout::{DatabaseEntry, Fit, Layout, NodeState};
-use crate::settings::FleetSetting;
 use quorate_model::disk::Size;
 use quorate_model::promises::Promised;
 use quorate_model::{DatabaseId, NodeId};
@@ -168,7 +167,7 @@ impl Layout<'_> {
             }
             Objection::Unready => format!("the copy on {name} does not follow the primary"),
             Objection::Disk => {
-                let percent = self.settings[FleetSetting::DiskLimitPercent];
+                let percent = self.settings.disk_limit_percent;
                 match self.disk_limit(node).checked_sub(self.nodes[node].used_bytes) {
                     None => format!("the disk of {name} is more than {percent} % full"),
                     Some(room) => format!(

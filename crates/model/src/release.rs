@@ -1,10 +1,7 @@
 //! Releases, and the features that depend on them.
 //!
 //! Two consecutive releases form one cluster during a rolling upgrade, and an older peer is refused. So only what the
-//! current release adds needs a check: it is used once the map [supports](PartitionMap::supports) its [`Feature`].
-
-use crate::map::{MAX_DATABASES, MAX_DATABASES_BEFORE_0_6};
-use crate::{PartitionMap, SqlError};
+//! current release adds needs a check: it is used once the map [supports](crate::PartitionMap::supports) its [`Feature`].
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident: $major:literal, $minor:literal, replayed: $is_replayed:literal;)*) => {
@@ -32,7 +29,7 @@ macro_rules! features {
 features! {
     /// `FORCE RECOVER` of a database whose elected primary waits for its voters.
     RecoveryWhilePromoting: 0, 3, replayed: true;
-    /// More than [`MAX_DATABASES_BEFORE_0_6`] databases.
+    /// More than 10,000 databases.
     ManyDatabases: 0, 6, replayed: true;
     /// Snapshots of named sections.
     SnapshotSections: 0, 9, replayed: false;
@@ -60,39 +57,6 @@ impl Release {
 impl std::fmt::Display for Release {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
-    }
-}
-
-impl PartitionMap {
-    /// The limit that the map has reached, if it takes no further database.
-    pub(crate) fn reached_limit(&self) -> Option<usize> {
-        let held = self.databases.len();
-        if held >= MAX_DATABASES {
-            return Some(MAX_DATABASES);
-        }
-        // A node of release 0.5 would refuse what the others accept.
-        (held >= MAX_DATABASES_BEFORE_0_6 && !self.supports(Feature::ManyDatabases))
-            .then_some(MAX_DATABASES_BEFORE_0_6)
-    }
-
-    /// Whether every node has the feature, and none may be rolled back to a release without it.
-    pub fn supports(&self, feature: Feature) -> bool {
-        let release = feature.release();
-        // A node that has joined reads the log when it starts. Releases before 0.6 did not count it, and must agree.
-        let joining = self.roster.joining.values().filter(|_| feature != Feature::RecoveryWhilePromoting);
-        let mut records = self.nodes.values().chain(joining.map(|node| &node.record));
-        self.held_release().is_none_or(|held| held >= release)
-            && records.all(|record| Release::of(&record.version) >= release)
-    }
-
-    /// Refuses `what` until the map supports its feature.
-    pub fn require(&self, feature: Option<Feature>, what: &str) -> Result<(), SqlError> {
-        let Some(missing) = feature.filter(|feature| !self.supports(*feature)) else { return Ok(()) };
-        Err(SqlError::wrong_state(format!(
-            "{what} needs release {} or later on every node",
-            missing.release()
-        ))
-        .hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
     }
 }
 

@@ -3,3 +3,4 @@
 pub mod cursor;
 pub mod lexer;
 pub mod quote;
+pub mod setting;

@@ -1,13 +1,16 @@
 //! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
 
+use super::alter::{check_combinable, check_features};
 use super::{StatementSpec, objective};
+use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::{Placement, SpecialNeeds};
 use quorate_model::objective::as_facts;
+use quorate_model::settings::SettingScope;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, DatabaseName, Facts, SqlError, TenantCommand, lookup};
+use quorate_model::{Command, DatabaseName, SqlError, TenantCommand, lookup, setting_values};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -18,15 +21,20 @@ pub const SPEC: StatementSpec = StatementSpec {
     example: "CREATE DATABASE shop.app KEY 'deploy-42'",
     parse: |cursor| {
         let name = cursor.database()?;
-        let objective = if cursor.accept("SET") { objective::values(cursor, true)? } else { Facts::new() };
-        Ok(Arc::new(CreateDatabase { name, objective, key: cursor.key()? }))
+        let settings = if cursor.accept("SET") {
+            read_changes(cursor, SettingScope::Database, false)?
+        } else {
+            Vec::new()
+        };
+        check_combinable(&settings)?;
+        Ok(Arc::new(CreateDatabase { name, settings, key: cursor.key()? }))
     },
 };
 
 #[derive(Debug)]
 struct CreateDatabase {
     name: DatabaseName,
-    objective: Facts,
+    settings: SettingChanges,
     key: Option<String>,
 }
 
@@ -37,20 +45,17 @@ impl AdminStatement for CreateDatabase {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
+        let (map, values) = (session.fresh_map().await, setting_values::as_facts(&self.settings));
+        check_features(&map, &self.settings)?;
         let Placement { nodes: placement, mut facts, warnings } =
             if lookup::is_repeated(&map, self.key.as_ref()) {
                 Placement::default()
             } else {
                 lookup::server(&map, &self.name.server)?;
-                session.layout(&map).await.place_database(
-                    &self.name,
-                    &self.objective,
-                    &SpecialNeeds::default(),
-                )?
+                session.layout(&map).await.place_database(&self.name, &values, &SpecialNeeds::default())?
             };
         session.warn_of(warnings).await;
-        facts.extend(as_facts(&self.objective));
+        facts.extend(as_facts(&values));
         let (server, name) = (self.name.server.clone(), self.name.database.clone());
         let now_ms = session.context.now_ms();
         facts.insert(IS_NEW.to_owned(), "yes".to_owned());

@@ -8,11 +8,12 @@ use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_backup::restore_plan::of_dropped;
-use quorate_fleet::{FleetSetting, FleetSettings};
 use quorate_model::backups::REPLACED;
+use quorate_model::settings::KEEP_DROPPED_S;
 use quorate_model::tenants::DroppedDatabase;
 use quorate_model::{
-    BackupCommand, Command, DatabaseId, DatabaseName, PartitionMap, SqlError, TenantCommand, lookup,
+    BackupCommand, Command, DatabaseId, DatabaseName, PartitionMap, SettingOwner, SqlError, TenantCommand,
+    lookup,
 };
 use std::sync::Arc;
 
@@ -127,7 +128,7 @@ impl AdminStatement for ShowDropped {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
-        let keep_ms = u64::from(FleetSettings::of(&map)[FleetSetting::KeepDropped]) * 1_000;
+        let keep_ms = u64::from(map.integer_setting(SettingOwner::Cluster, &KEEP_DROPPED_S)) * 1_000;
         let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
             let server =
                 map.servers.get(&record.server).map(|server| server.name.clone()).unwrap_or_default();

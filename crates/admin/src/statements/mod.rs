@@ -1,8 +1,6 @@
 //! The admin statements, one per file. The table below drives the parser, `SHOW HELP` and the reference page.
 
-mod alter_cluster;
-mod alter_database;
-mod alter_server;
+mod alter;
 mod backups;
 mod cancel_operation;
 mod check_cluster;
@@ -17,13 +15,10 @@ mod dropped;
 mod explain_failover;
 mod explain_placement;
 mod failpoint;
-mod fleet_settings;
 mod force_recover;
-mod max_databases;
 mod move_replica;
 mod objective;
 mod operators;
-mod option;
 mod passwords;
 pub mod pgbouncer;
 mod rebalance;
@@ -48,6 +43,7 @@ mod show_pools;
 mod show_replicas;
 mod show_ring;
 mod show_servers;
+mod show_settings;
 mod show_status;
 mod show_throttle;
 mod show_version;
@@ -55,7 +51,6 @@ mod superuser;
 mod suspect_node;
 mod switchover;
 mod tiers;
-mod tls_rule;
 mod tokens;
 mod transaction;
 mod upgrade;
@@ -107,6 +102,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_status::SPEC,
     show_load::LOAD,
     show_load::ACTIVITY,
+    show_settings::SETTINGS,
     show_cluster::SPEC,
     show_servers::SPEC,
     show_databases::SPEC,
@@ -117,7 +113,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_replicas::SPEC,
     show_balance::SPEC,
     rebalance::SHOW,
-    fleet_settings::SHOW,
+    show_settings::FLEET,
     show_ring::SPEC,
     show_pools::SPEC,
     sessions::SHOW,
@@ -134,7 +130,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_version::SPEC,
     show_help::SPEC,
     create_server::SPEC,
-    alter_server::SPEC,
+    alter::SERVER,
     drop_server::SPEC,
     create_database::SPEC,
     drop_database::SPEC,
@@ -147,10 +143,10 @@ pub const STATEMENTS: &[StatementSpec] = &[
     backups::RESTORE,
     backups::RESTORE_DROPPED,
     backups::UNDO,
-    alter_database::SPEC,
-    alter_cluster::SPEC,
+    alter::DATABASE,
+    alter::CLUSTER,
     tiers::CREATE,
-    tiers::ALTER,
+    alter::TIER,
     tiers::DROP,
     switchover::SPEC,
     move_replica::SPEC,

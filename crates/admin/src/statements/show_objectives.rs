@@ -1,11 +1,13 @@
 //! `SHOW OBJECTIVES` and `SHOW TIERS`: the values in force.
 
 use super::StatementSpec;
+use super::show_settings::source;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::objective::{BUILT_IN_TIERS, TIER};
-use quorate_model::{Facts, Objective, PartitionMap, SqlError, Term};
+use quorate_model::objective::BUILT_IN_TIERS;
+use quorate_model::settings::SettingScope;
+use quorate_model::{Objective, PartitionMap, SettingOwner, SqlError, Term};
 use std::sync::Arc;
 
 pub const OBJECTIVES: StatementSpec = StatementSpec {
@@ -54,36 +56,37 @@ impl AdminStatement for ShowObjectives {
     }
 }
 
-fn rows(name: &str, objective: Objective) -> impl Iterator<Item = (Term, ResultRow)> {
-    let row = move |term: Term| {
-        Some((term, vec![name.into(), term.name().into(), term.unit().show(objective.get(term)?).into()]))
+/// The limits that `owner` has, each with its source.
+fn rows(map: &PartitionMap, name: &str, owner: SettingOwner<'_>, objective: Objective) -> Vec<ResultRow> {
+    let row = |term: Term| {
+        let mut row = vec![name.into(), term.name().into(), term.unit().show(objective.get(term)?).into()];
+        row.extend(
+            (owner.scope() != SettingScope::Tier)
+                .then(|| source(map.setting(owner, term.setting()).source).into()),
+        );
+        Some(row)
     };
-    Term::ALL.into_iter().filter_map(row)
+    Term::ALL.into_iter().filter_map(row).collect()
 }
 
 fn tiers(map: &PartitionMap) -> Vec<ResultRow> {
     let names = BUILT_IN_TIERS.into_iter().chain(map.objectives.tiers.keys().map(String::as_str));
-    names.flat_map(|name| rows(name, map.tier(name).unwrap_or_default())).map(|(_, row)| row).collect()
+    names
+        .flat_map(|name| rows(map, name, SettingOwner::Tier(name), map.tier(name).unwrap_or_default()))
+        .collect()
 }
 
 fn objectives(map: &PartitionMap) -> Vec<ResultRow> {
     let mut all = Vec::new();
-    let mut add = |name: &str, objective, layers: &[(&str, &Facts)]| {
-        for (term, mut row) in rows(name, objective) {
-            let source = |(layer, values): &(&str, &Facts)| match values.get(TIER) {
-                _ if values.contains_key(term.name()) => Some((*layer).to_owned()),
-                tier => tier.map(|tier| format!("tier {tier}")),
-            };
-            row.push(layers.iter().find_map(source).into());
-            all.push(row);
-        }
-    };
     for server in map.servers.values() {
-        let inherited = map.objectives.servers.get(&server.id).cloned().unwrap_or_default();
-        add(&server.name, map.server_objective(server.id), &[("server", &inherited)]);
+        all.extend(rows(map, &server.name, SettingOwner::Server(server), map.server_objective(server.id)));
         for database in map.databases.values().filter(|database| database.server == server.id) {
-            let layers = [("database", &map.own_objective(database)), ("server", &inherited)];
-            add(&map.full_name(database), map.objective(database), &layers);
+            all.extend(rows(
+                map,
+                &map.full_name(database),
+                SettingOwner::Database(database),
+                map.objective(database),
+            ));
         }
     }
     all

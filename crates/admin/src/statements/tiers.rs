@@ -1,12 +1,15 @@
-//! `CREATE`, `ALTER` and `DROP TIER`: named objectives.
+//! `CREATE` and `DROP TIER`: named objectives.
 
 use super::StatementSpec;
-use super::objective::{self, SetObjective};
+use super::alter::{OwnerName, check_features};
 use crate::language::cursor::TokenCursor;
+use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, Facts, ObjectiveOwner, SqlError, Term};
+use quorate_model::setting_values::as_facts;
+use quorate_model::settings::{Setting, SettingScope};
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 
 pub const CREATE: StatementSpec = StatementSpec {
@@ -19,24 +22,8 @@ pub const CREATE: StatementSpec = StatementSpec {
         let name = tier(cursor)?;
         let like = if cursor.accept("LIKE") { Some(tier(cursor)?) } else { None };
         let has_values = cursor.accept("SET") || cursor.is_symbol('(');
-        let values = if has_values { objective::values(cursor, false)? } else { Facts::new() };
+        let values = if has_values { read_changes(cursor, SettingScope::Tier, false)? } else { Vec::new() };
         Ok(Arc::new(CreateTier { name, like, values }))
-    },
-};
-
-pub const ALTER: StatementSpec = StatementSpec {
-    words: &["ALTER", "TIER"],
-    permission: Permission::ADMIN,
-    syntax: "ALTER TIER t SET (name = value, …), or RESET (name, …)",
-    help: "changes a tier of one's own, and with it every database that has it",
-    example: "ALTER TIER small SET (storage = '1GB')",
-    parse: |cursor| {
-        let owner = ObjectiveOwner::Tier(tier(cursor)?);
-        if cursor.accept("RESET") {
-            return Ok(Arc::new(SetObjective { owner, changes: objective::resets(cursor, false)? }));
-        }
-        cursor.keyword("SET")?;
-        Ok(Arc::new(SetObjective { owner, changes: objective::values(cursor, false)? }))
     },
 };
 
@@ -57,25 +44,19 @@ fn tier(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
 struct CreateTier {
     name: String,
     like: Option<String>,
-    values: Facts,
+    values: SettingChanges,
 }
 
 #[async_trait::async_trait]
 impl AdminStatement for CreateTier {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
-        let like = self
-            .like
-            .as_ref()
-            .map(|like| map.tier(like).ok_or_else(|| CommandError::NoSuchTier(like.clone())));
-        let like = like.transpose()?.unwrap_or_default();
-        let copied = Term::ALL
-            .into_iter()
-            .filter_map(|term| Some((term.name().to_owned(), like.get(term)?.to_string())));
-        let command = Command::CreateTier {
-            name: self.name.clone(),
-            values: copied.chain(self.values.clone()).collect(),
-        };
+        check_features(&map, &self.values)?;
+        let like = self.like.clone().map(OwnerName::Tier);
+        let like = like.as_ref().map(|name| name.find(&map)).transpose()?;
+        let copy = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(like?, setting)?));
+        let values = SettingScope::Tier.settings().filter_map(copy).chain(as_facts(&self.values)).collect();
+        let command = Command::CreateTier { name: self.name.clone(), values };
         session.propose(command).await?;
         Ok(StatementResult::Done("CREATE TIER"))
     }

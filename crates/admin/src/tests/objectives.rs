@@ -92,3 +92,49 @@ async fn databases_go_where_their_promise_fits_until_none_is_left() {
     assert_eq!(nodes[0].get::<_, &str>("promised"), "cpu 1.5 of 2, storage 0B of 100GB");
     assert_eq!(nodes[1].get::<_, &str>("shares"), "none: read-only");
 }
+
+#[tokio::test]
+async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
+    let (_port, client) = cluster("0.9.0").await;
+    let statements = "CREATE DATABASE s.d; ALTER CLUSTER SET archive_keep = '3 days'; ALTER SERVER s SET tier = basic; \
+        ALTER DATABASE s.d SET pool_mode = transaction; ALTER SERVER s SET sessions = 7";
+    client.batch_execute(statements).await.unwrap();
+    let of = async |owner: &str, name: &str| {
+        let rows = client.query(&format!("SHOW SETTINGS {owner}"), &[]).await.unwrap();
+        let row = rows.iter().find(|row| row.get::<_, &str>("setting") == name).unwrap();
+        format!("{}, {}", row.get::<_, &str>("value"), row.get::<_, &str>("source"))
+    };
+    assert_eq!(of("OF s.d", "archive_keep").await, "3 days, cluster");
+    assert_eq!(of("OF s.d", "storage").await, "2GB, tier basic");
+    assert_eq!(of("OF s.d", "sessions").await, "7, server");
+    assert_eq!(of("OF s.d", "pool_mode").await, "transaction, database");
+    assert_eq!(of("OF TIER premium", "cpu").await, "1, tier premium");
+    assert_eq!(of("", "balance").await, "manual, default");
+    for (scope, owner) in
+        [(settings::SettingScope::Server, "SERVER s"), (settings::SettingScope::Database, "DATABASE s.d")]
+    {
+        for setting in scope.settings() {
+            client.batch_execute(&format!("ALTER {owner} RESET {}", setting.name)).await.unwrap();
+        }
+    }
+    assert_eq!(
+        [of("OF s.d", "pool_mode").await, of("OF s", "sessions").await],
+        ["session, default", "unlimited, default"]
+    );
+}
+
+#[tokio::test]
+async fn a_wrong_name_gets_the_right_one() {
+    let (_port, client) = cluster("0.9.0").await;
+    for (statement, hint) in [
+        ("ALTER DATABASE s.d SET pool_mdoe = 'session'", "Did you mean pool_mode?"),
+        ("ALTER CLUSTER RESET archive_kep", "Did you mean archive_keep?"),
+        ("ALTER SERVER s SET (cpu = 1, sesions = 5)", "Did you mean sessions?"),
+        ("ALTER CLUSTER SET pool_size = 5", "pool_size is set by ALTER DATABASE."),
+    ] {
+        let error = client.batch_execute(statement).await.unwrap_err();
+        assert_eq!(error.as_db_error().unwrap().hint(), Some(hint));
+    }
+    let mixed = refusal(&client, "ALTER SERVER s SET (cpu = 1, tls = 'bound')").await;
+    assert_eq!(mixed, "42601 tls needs an ALTER statement of its own");
+}

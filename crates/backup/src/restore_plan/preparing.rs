@@ -7,6 +7,7 @@ use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replaceme
 use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
+use quorate_model::settings::SettingGroup;
 use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
 use quorate_model::{
     CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError, lookup, postgres,
@@ -64,14 +65,11 @@ pub fn prepare(
     let kept = owner.and_then(|owner| DatabaseDescription::of(map, owner));
     let settings = kept.as_ref().map(|kept| kept.settings.clone());
     // A tier of a dropped database may be gone.
-    let former = || {
-        about
-            .settings
-            .clone()
-            .into_iter()
-            .filter(|(name, _)| is_same_server && !name.starts_with(FACT_PREFIX))
-            .collect()
+    let is_limit = |name: &str| {
+        SettingGroup::Limits.settings().any(|limit| name.strip_prefix(FACT_PREFIX) == Some(limit.name))
     };
+    let former =
+        || about.settings.clone().into_iter().filter(|(name, _)| is_same_server && !is_limit(name)).collect();
     facts.extend(settings.unwrap_or_else(former));
     let as_of = found.as_of.map_or_else(|| found.end.to_string(), shown);
     let origin =

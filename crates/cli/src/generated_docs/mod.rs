@@ -6,5 +6,6 @@ mod configuration;
 mod errors;
 mod metrics;
 mod page;
+mod settings;
 mod source;
 mod statements;

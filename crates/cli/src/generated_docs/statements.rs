@@ -5,7 +5,6 @@ use pgwire::api::portal::Format;
 use quorate_admin::parser::parse_in;
 use quorate_admin::port::encoding::fields;
 use quorate_admin::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
-use quorate_model::DatabaseOptions;
 use quorate_model::operation::MAX_KEY;
 
 #[test]
@@ -17,19 +16,11 @@ fn page_is_current() {
          Long-running changes return an operation id and continue in the background. `KEY 'k'` (1 to {MAX_KEY} bytes) makes\n\
          them safe to repeat: the same key returns the first operation for as long as `SHOW OPERATIONS` lists it.\n\n\
          For drivers, the port also answers `SELECT 1` and `SHOW` of common settings, and ignores `SET`, `RESET`,\n\
-         `DISCARD` and transaction control: `ROLLBACK` undoes nothing. See also the [error codes](errors.md)."
+         `DISCARD` and transaction control: `ROLLBACK` undoes nothing. See also the [settings](settings.md) and the [error codes](errors.md)."
     ));
     for spec in STATEMENTS.iter().filter(|spec| !spec.help.is_empty()) {
         describe(&mut page, STATEMENTS, spec);
     }
-    page.heading("Defaults of database options");
-    let DatabaseOptions { reads, commits, outcomes, pool_mode, pool_size } = DatabaseOptions::default();
-    page.table(&["Option", "Default"]);
-    page.row("reads", &[reads.name()]);
-    page.row("commits", &[commits.name()]);
-    page.row("outcomes", &[outcomes.name()]);
-    page.row("pool_mode", &[pool_mode.name()]);
-    page.row("pool_size", &[&pool_size.to_string()]);
     page.check("statements.md");
 }
 

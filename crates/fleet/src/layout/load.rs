@@ -1,7 +1,6 @@
 //! The four measures in which nodes should be even, and how uneven they are.
 
 use super::{DatabaseEntry, Layout, NodeEntry};
-use crate::settings::FleetSetting;
 use quorate_model::{ServerId, StepAction, StepReason};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +77,8 @@ impl Scales {
             let total: i64 = open().map(|(_, load)| load[m]).sum();
             total as f64 / open().map(|(node, _)| weight(node, m)).sum::<f64>().max(1.0)
         });
-        let setting = |setting| f64::from(layout.settings[setting]);
-        let count = if server.is_some() { 1.0 } else { setting(FleetSetting::Count) };
+        let settings = layout.settings;
+        let count = if server.is_some() { 1.0 } else { f64::from(settings.balance_count) };
         let share = |node: &NodeEntry| std::array::from_fn(|m| density[m] * weight(node, m));
         let shares: Vec<[f64; 4]> = layout.nodes.iter().map(share).collect();
         let tolerance = |(node, share): (&NodeEntry, &[f64; 4])| {
@@ -87,8 +86,9 @@ impl Scales {
             let data = if node.disk_bytes > 0 { size(node, 3) / 20.0 } else { 1e9 };
             let floor = [count, (size(node, 1) / 10.0).max(250.0), count, data];
             std::array::from_fn(|m| {
-                let percent = if m == 0 { FleetSetting::PrimariesPercent } else { FleetSetting::LoadPercent };
-                (share[m] * setting(percent) / 100.0).max(floor[m])
+                let percent =
+                    if m == 0 { settings.balance_primaries_percent } else { settings.balance_load_percent };
+                (share[m] * f64::from(percent) / 100.0).max(floor[m])
             })
         };
         let tolerances = layout.nodes.iter().zip(&shares).map(tolerance).collect();

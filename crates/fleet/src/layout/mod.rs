@@ -3,7 +3,7 @@
 pub(crate) mod load;
 
 use crate::observations::{CopyCondition, DatabaseObservation, Observations};
-use crate::settings::{FleetSetting, FleetSettings, RESERVED_DISK_FACT};
+use crate::settings::{FleetSettings, RESERVED_DISK_FACT};
 use load::{Scales, add};
 use quorate_model::promises::{CORES_FACT, Promised};
 use quorate_model::{
@@ -220,7 +220,7 @@ impl<'a> Layout<'a> {
     pub(crate) fn disk_limit(&self, node: usize) -> u64 {
         match self.nodes[node].disk_bytes {
             0 => u64::MAX,
-            bytes => bytes / 100 * u64::from(self.settings[FleetSetting::DiskLimitPercent]),
+            bytes => bytes / 100 * u64::from(self.settings.disk_limit_percent),
         }
     }
 

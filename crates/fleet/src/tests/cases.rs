@@ -122,7 +122,7 @@ fn a_new_node_is_filled_after_the_quiet_time_and_then_all_rests() {
     let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
     fleet.add_node(1, 9, 100 * GB);
     assert_eq!(fleet.run(&mut keeper, 200), [], "balance is manual");
-    fleet.set(BALANCE_MODE, "automatic");
+    fleet.set("balance", "automatic");
     fleet.add_node(2, 10, 100 * GB);
     assert_eq!(fleet.run(&mut keeper, 119), []);
     let steps = fleet.run(&mut keeper, 100);
@@ -137,7 +137,7 @@ fn a_new_node_is_filled_after_the_quiet_time_and_then_all_rests() {
 fn a_burst_moves_nothing_and_a_database_that_moved_rests() {
     let (mut fleet, mut keeper) = (TestFleet::of(&[1, 2, 3]), FleetKeeper::default());
     fleet.create(9);
-    fleet.set(BALANCE_MODE, "automatic");
+    fleet.set("balance", "automatic");
     let heat = |fleet: &mut TestFleet, node: u64| {
         for database in fleet.map.databases.values() {
             let is_hot = database.primary_node() == Some(NodeId(node));

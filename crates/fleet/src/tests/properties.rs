@@ -68,7 +68,7 @@ proptest! {
 
     #[test]
     fn the_leader_carries_a_plan_out_and_comes_to_rest(mut fleet in fleets()) {
-        fleet.set(BALANCE_MODE, "automatic");
+        fleet.set("balance", "automatic");
         fleet.set("balance_quiet_s", "1");
         let (mut keeper, mut checked) = (FleetKeeper::default(), fleet.clone());
         fleet.usage.values_mut().for_each(|usage| usage.1 = 0);

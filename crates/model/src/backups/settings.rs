@@ -1,10 +1,10 @@
 //! The settings of backups. A database takes each from itself, else from its server, else from the cluster.
 
+use crate::settings::Setting;
 use serde::{Deserialize, Serialize};
 
 /// As an address or a recovery key, it overrides one that is inherited.
 pub const NONE: &str = "none";
-const DAY_S: u64 = 86_400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveSetting {
@@ -26,29 +26,21 @@ impl ArchiveSetting {
         [Address, RecoveryKey, Keep, Grace, Rpo, MaxReplay, ProofEvery]
     };
 
-    /// In statements, and among the facts.
-    pub fn name(self) -> &'static str {
-        match self {
-            ArchiveSetting::Address => "archive",
-            ArchiveSetting::RecoveryKey => "archive_recovery_key",
-            ArchiveSetting::Keep => "archive_keep",
-            ArchiveSetting::Grace => "archive_grace",
-            ArchiveSetting::Rpo => "archive_rpo",
-            ArchiveSetting::MaxReplay => "archive_max_replay",
-            ArchiveSetting::ProofEvery => "archive_proof_every",
-        }
+    pub fn setting(self) -> &'static Setting {
+        use crate::settings::*;
+        &[
+            ARCHIVE,
+            ARCHIVE_RECOVERY_KEY,
+            ARCHIVE_KEEP,
+            ARCHIVE_GRACE,
+            ARCHIVE_RPO,
+            ARCHIVE_MAX_REPLAY,
+            ARCHIVE_PROOF_EVERY,
+        ][self as usize]
     }
 
-    /// `None` for one that is not a time.
-    pub fn default_s(self) -> Option<u64> {
-        match self {
-            ArchiveSetting::Address | ArchiveSetting::RecoveryKey => None,
-            ArchiveSetting::Keep => Some(14 * DAY_S),
-            ArchiveSetting::Grace => Some(2 * DAY_S),
-            ArchiveSetting::Rpo => Some(1),
-            ArchiveSetting::MaxReplay => Some(300),
-            ArchiveSetting::ProofEvery => Some(30 * DAY_S),
-        }
+    pub fn name(self) -> &'static str {
+        self.setting().name
     }
 }
 

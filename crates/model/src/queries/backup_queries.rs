@@ -24,8 +24,8 @@ impl PartitionMap {
                 .filter(|value| *value != NONE)
         };
         let ms = |setting: ArchiveSetting| {
-            let seconds = value(setting).and_then(|text| text.parse::<u64>().ok()).or(setting.default_s());
-            seconds.unwrap_or(0).saturating_mul(1_000)
+            let seconds = value(setting).and_then(|text| text.parse::<u64>().ok());
+            seconds.or_else(|| setting.setting().default.parse().ok()).unwrap_or(0).saturating_mul(1_000)
         };
         ArchivePolicy {
             address: value(ArchiveSetting::Address),

@@ -3,6 +3,7 @@
 //! In `cluster_settings`, `NAME` is what `ALTER CLUSTER` set and `initial.NAME` is the largest value that a node's
 //! configuration file has had. A node records its file's value as the fact `file.NAME`.
 
+use crate::settings::Setting;
 use crate::{Command, Facts, NodeId, PartitionMap};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -10,8 +11,6 @@ use std::ops::{Index, IndexMut, RangeInclusive};
 
 /// Connections of an instance that only the daemon may use.
 pub const RESERVED_CONNECTIONS: u32 = 12;
-/// PostgreSQL's `MAX_BACKENDS`.
-const MAX_BACKENDS: u32 = 262_143;
 const REVISION: &str = "capacity_revision";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,24 +31,23 @@ impl ClusterSetting {
         Self::LocksPerTransaction,
     ];
 
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Connections => "max_connections",
-            Self::PreparedTransactions => "max_prepared_transactions",
-            Self::WalSenders => "max_wal_senders",
-            Self::WorkerProcesses => "max_worker_processes",
-            Self::LocksPerTransaction => "max_locks_per_transaction",
-        }
+    fn setting(self) -> &'static Setting {
+        use crate::settings::*;
+        &[
+            MAX_CONNECTIONS,
+            MAX_PREPARED_TRANSACTIONS,
+            MAX_WAL_SENDERS,
+            MAX_WORKER_PROCESSES,
+            MAX_LOCKS_PER_TRANSACTION,
+        ][self as usize]
     }
 
-    /// PostgreSQL's range, less the values that leave too little for the daemon's sessions, standbys and base backups.
+    pub fn name(self) -> &'static str {
+        self.setting().name
+    }
+
     pub fn range(self) -> RangeInclusive<u32> {
-        match self {
-            Self::Connections => 20..=MAX_BACKENDS,
-            Self::PreparedTransactions | Self::WorkerProcesses => 0..=MAX_BACKENDS,
-            Self::WalSenders => 10..=MAX_BACKENDS,
-            Self::LocksPerTransaction => 10..=i32::MAX as u32,
-        }
+        self.setting().range()
     }
 
     pub fn file_fact(self) -> String {
@@ -75,7 +73,7 @@ pub struct Capacity([u32; 5]);
 
 impl Default for Capacity {
     fn default() -> Self {
-        Capacity([120, 32, 16, 8, 64])
+        Capacity(ClusterSetting::ALL.map(|setting| setting.setting().default.parse().unwrap_or(0)))
     }
 }
 

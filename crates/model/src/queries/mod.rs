@@ -3,10 +3,12 @@
 mod access_rules;
 mod backup_queries;
 pub mod capacity;
+mod features;
 pub mod lookup;
 pub mod needs;
 pub mod postgres;
 pub mod promises;
+pub mod setting_values;
 mod tenant_queries;
 pub mod unstored_end;
 pub mod upgrade;

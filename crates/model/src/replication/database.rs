@@ -175,18 +175,6 @@ pub enum DatabaseOption {
     PoolSize(u16),
 }
 
-impl std::fmt::Display for DatabaseOption {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            DatabaseOption::Reads(reads) => write!(f, "reads = {}", reads.name()),
-            DatabaseOption::Commits(commits) => write!(f, "commits = {}", commits.name()),
-            DatabaseOption::Outcomes(outcomes) => write!(f, "outcomes = {}", outcomes.name()),
-            DatabaseOption::PoolMode(mode) => write!(f, "pool_mode = {}", mode.name()),
-            DatabaseOption::PoolSize(size) => write!(f, "pool_size = {size}"),
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Replica {
     pub node: NodeId,

@@ -2,7 +2,6 @@
 
 use crate::{AllowList, ServerId};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// The size limit of `client_ca`, enough for a few certificate authorities.
 pub const MAX_CLIENT_CA_BYTES: usize = 32 * 1024;
@@ -65,14 +64,4 @@ pub enum ServerOption {
     ClientAuth(ClientAuth),
     /// PEM, or empty to remove it. The proposer validates it.
     ClientCa(String),
-}
-
-impl fmt::Display for ServerOption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ServerOption::Allow(allow) => write!(f, "allow {allow}"),
-            ServerOption::ClientAuth(auth) => write!(f, "client_auth {}", auth.name()),
-            ServerOption::ClientCa(pem) => write!(f, "client_ca ({} bytes)", pem.len()),
-        }
-    }
 }

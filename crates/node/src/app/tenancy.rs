@@ -4,9 +4,8 @@ use super::{AdminService, bridges};
 use crate::admin::fleet::observe;
 use futures::FutureExt;
 use quorate_clock::unix_ms;
-use quorate_fleet::{FleetSetting, FleetSettings};
 use quorate_model::disk::replica_disk;
-use quorate_model::{Command, PartitionMap, TenantCommand};
+use quorate_model::{Command, PartitionMap, SettingOwner, TenantCommand, settings};
 use quorate_proxy::{Gates, SessionControl};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_tenancy::{TenancyParts, purge};
@@ -40,10 +39,10 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
     loop {
         tokio::time::sleep(PURGE_PAUSE).await;
         let (map, reports) = (service.map.last_known(), disks.reports());
-        let setting = |setting| u64::from(FleetSettings::of(&map)[setting]);
-        let mut due = purge::expired(&map.tenants, setting(FleetSetting::KeepDropped) * 1_000, unix_ms());
+        let setting = |setting| u64::from(map.integer_setting(SettingOwner::Cluster, setting));
+        let mut due = purge::expired(&map.tenants, setting(&settings::KEEP_DROPPED_S) * 1_000, unix_ms());
         due.retain(|_| leader.borrow().is_me);
-        let limit = setting(FleetSetting::DiskLimitPercent);
+        let limit = setting(&settings::DISK_LIMIT_PERCENT);
         let for_room = replica_disk(&reports)
             .and_then(|disk| purge::for_room(&map.tenants, service.node, disk, limit, unix_ms()));
         due.extend(for_room);

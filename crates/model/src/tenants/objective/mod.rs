@@ -5,12 +5,11 @@
 
 mod term;
 mod tiers;
-mod units;
 
+pub use crate::settings::Unit;
 pub use term::Term;
 pub use tiers::BUILT_IN_TIERS;
 pub(crate) use tiers::built_in;
-pub use units::Unit;
 
 use crate::shared::CopyOnWrite;
 use crate::{Facts, ServerId};

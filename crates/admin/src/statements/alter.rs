@@ -1,0 +1,190 @@
+//! `ALTER CLUSTER`, `TIER`, `SERVER` and `DATABASE`: `SET` and `RESET` of every setting.
+
+use super::passwords::{Password, SetServerPassword};
+use super::refresh_collation::RefreshCollation;
+use super::{StatementSpec, backups, objective};
+use crate::language::cursor::TokenCursor;
+use crate::language::setting::{SettingChanges, read_changes};
+use crate::permission::Permission;
+use crate::result::StatementResult;
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::settings::{BALANCE, SettingGroup, SettingScope, TLS};
+use quorate_model::{CommandError, DatabaseName, PartitionMap, SettingOwner, SqlError, lookup};
+use std::sync::Arc;
+
+pub const CLUSTER: StatementSpec = StatementSpec {
+    words: &["ALTER", "CLUSTER"],
+    permission: Permission::ADMIN,
+    syntax: "ALTER CLUSTER SET name = value, or RESET name",
+    help: "changes a setting of SHOW SETTINGS for the whole cluster. Those of SHOW CLUSTER restart the secondaries and \
+        switch each database over, and RESET returns them to the value from the nodes' files",
+    example: "ALTER CLUSTER SET max_connections = 200",
+    parse: |cursor| read(cursor, OwnerName::Cluster, &[]),
+};
+
+pub const TIER: StatementSpec = StatementSpec {
+    words: &["ALTER", "TIER"],
+    permission: Permission::ADMIN,
+    syntax: "ALTER TIER t SET (name = value, …), or RESET (name, …), or RESET ALL",
+    help: "changes a tier of one's own, and with it every database that has it",
+    example: "ALTER TIER small SET (storage = '1GB')",
+    parse: |cursor| {
+        let name = cursor.name("the name of a tier")?.to_lowercase();
+        read(cursor, OwnerName::Tier(name), &[])
+    },
+};
+
+pub const SERVER: StatementSpec = StatementSpec {
+    words: &["ALTER", "SERVER"],
+    permission: Permission::ADMIN,
+    syntax: "ALTER SERVER s SET name = value, or SET (name = value, …), or RESET name, or RESET (name, …), or RESET ALL; \
+        ALTER SERVER s PASSWORD 'p'",
+    help: "changes settings of a logical server, which its databases inherit; RESET ALL: its tier and resource limits; \
+        PASSWORD: that of its admin login, in all its databases and in later ones",
+    example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
+    parse: |cursor| {
+        let server = cursor.name("the name of a server")?;
+        if cursor.accept("PASSWORD") {
+            return Ok(Arc::new(SetServerPassword { server, password: Password::read(cursor)? }));
+        }
+        read(cursor, OwnerName::Server(server), &["PASSWORD"])
+    },
+};
+
+pub const DATABASE: StatementSpec = StatementSpec {
+    words: &["ALTER", "DATABASE"],
+    permission: Permission::ADMIN,
+    syntax: "ALTER DATABASE s.d SET name = value, or SET (name = value, …), or RESET name, or RESET (name, …), or RESET ALL; \
+        ALTER DATABASE s.d REFRESH COLLATION VERSION",
+    help: "changes settings of a database; RESET ALL: its tier and resource limits; REFRESH COLLATION VERSION: after a \
+        REINDEX, records the collations of the primary's node as the database's",
+    example: "ALTER DATABASE shop.app SET pool_mode = 'transaction'",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        if cursor.accept("REFRESH") {
+            cursor.keyword("COLLATION")?;
+            cursor.keyword("VERSION")?;
+            return Ok(Arc::new(RefreshCollation(name)));
+        }
+        read(cursor, OwnerName::Database(name), &["REFRESH"])
+    },
+};
+
+#[derive(Debug)]
+pub enum OwnerName {
+    Cluster,
+    Tier(String),
+    Server(String),
+    Database(DatabaseName),
+}
+
+impl OwnerName {
+    pub fn find<'m>(&'m self, map: &'m PartitionMap) -> Result<SettingOwner<'m>, SqlError> {
+        Ok(match self {
+            OwnerName::Cluster => SettingOwner::Cluster,
+            OwnerName::Tier(name) => map
+                .tier(name)
+                .map(|_| SettingOwner::Tier(name))
+                .ok_or(CommandError::NoSuchTier(name.clone()))?,
+            OwnerName::Server(name) => SettingOwner::Server(&map.servers[&lookup::server(map, name)?]),
+            OwnerName::Database(name) => SettingOwner::Database(lookup::database(map, name)?),
+        })
+    }
+
+    /// With the statement's tag.
+    fn scope(&self) -> (SettingScope, &'static str) {
+        match self {
+            OwnerName::Cluster => (SettingScope::Cluster, "ALTER CLUSTER"),
+            OwnerName::Tier(_) => (SettingScope::Tier, "ALTER TIER"),
+            OwnerName::Server(_) => (SettingScope::Server, "ALTER SERVER"),
+            OwnerName::Database(_) => (SettingScope::Database, "ALTER DATABASE"),
+        }
+    }
+}
+
+/// `others` are the keywords that could stand in the place of `SET`.
+fn read(
+    cursor: &mut TokenCursor<'_>,
+    owner: OwnerName,
+    others: &[&str],
+) -> Result<Arc<dyn AdminStatement>, SqlError> {
+    let (scope, is_reset) = (owner.scope().0, cursor.accept("RESET"));
+    if !is_reset && !cursor.accept("SET") {
+        return Err(cursor.unexpected(&[&["SET", "RESET"], others].concat()));
+    }
+    let changes = if is_reset && scope != SettingScope::Cluster && cursor.accept("ALL") {
+        scope
+            .settings()
+            .filter(|setting| setting.group == SettingGroup::Limits)
+            .map(|setting| (setting, None))
+            .collect()
+    } else {
+        read_changes(cursor, scope, is_reset)?
+    };
+    if changes.len() > 1 {
+        check_combinable(&changes)?;
+    }
+    Ok(Arc::new(AlterSettings { owner, changes }))
+}
+
+/// Refuses a setting that cannot share the map's command, since a statement takes effect whole or not at all.
+pub fn check_combinable(changes: &SettingChanges) -> Result<(), SqlError> {
+    let Some((setting, _)) = changes.iter().find(|(setting, _)| setting.has_own_command()) else {
+        return Ok(());
+    };
+    Err(SqlError::syntax(format!("{} needs an ALTER statement of its own", setting.name)))
+}
+
+pub fn check_features(map: &PartitionMap, changes: &SettingChanges) -> Result<(), SqlError> {
+    changes
+        .iter()
+        .filter(|(_, value)| value.is_some())
+        .try_for_each(|(setting, _)| map.require(setting.feature, setting.name))
+}
+
+#[derive(Debug)]
+struct AlterSettings {
+    owner: OwnerName,
+    changes: SettingChanges,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for AlterSettings {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        let (before, AlterSettings { owner: name, changes }) = (session.current_map().await?, self);
+        let owner = name.find(&before)?;
+        check_features(&before, changes)?;
+        backups::settings::check_changes(session, &before, changes).await?;
+        let command = before.change_settings(owner, changes, session.context.now_ms());
+        session
+            .propose(command.ok_or_else(|| SqlError::internal("the map cannot store this setting"))?)
+            .await?;
+
+        let after = session.fresh_map().await;
+        let has = |group| changes.iter().any(|(setting, _)| setting.group == group);
+        if has(SettingGroup::Limits) {
+            objective::tell_consequences(session, &before, &after, changes).await;
+        }
+        if has(SettingGroup::Backups) {
+            let [before, after] = [&before, &after].map(|map| backups::settings::policy(map, owner));
+            backups::settings::tell_consequences(session, &before, &after).await;
+        }
+        for (setting, value) in changes {
+            let notice = match setting.group {
+                SettingGroup::Postgres => {
+                    "the change is applied in the background; SHOW CLUSTER shows what is pending"
+                }
+                _ if **setting == TLS => "the rule applies to new logins; SHOW SESSIONS tells who has no TLS",
+                _ if **setting == BALANCE
+                    && value.as_deref() != Some("automatic")
+                    && !after.fleet.plan.is_empty() =>
+                {
+                    "the pending plan goes on; CANCEL REBALANCE drops it"
+                }
+                _ => continue,
+            };
+            session.notice(notice.to_owned()).await;
+        }
+        Ok(StatementResult::Done(name.scope().1))
+    }
+}

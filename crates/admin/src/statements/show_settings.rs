@@ -1,0 +1,90 @@
+//! `SHOW SETTINGS`, and `SHOW FLEET`, which lists a part of them.
+
+use super::StatementSpec;
+use super::alter::OwnerName;
+use crate::language::setting::shown;
+use crate::permission::Permission;
+use crate::result::{Column, ResultRow, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::settings::{Setting, SettingGroup};
+use quorate_model::{DatabaseName, SettingOwner, SqlError};
+use std::sync::Arc;
+
+pub const SETTINGS: StatementSpec = StatementSpec {
+    words: &["SHOW", "SETTINGS"],
+    permission: Permission::VIEWER,
+    syntax: "SHOW SETTINGS [OF s | OF s.d | OF TIER t]",
+    help: "lists the settings of the cluster, a server, a database or a tier, with the values in force and their source",
+    example: "SHOW SETTINGS OF shop.app",
+    parse: |cursor| {
+        let owner =
+            match cursor.accept("OF").then(|| cursor.name("a server, a database or TIER")).transpose()? {
+                None => OwnerName::Cluster,
+                Some(server) if cursor.symbol('.').is_ok() => OwnerName::Database(DatabaseName {
+                    server,
+                    database: cursor.name("the database's name")?,
+                }),
+                Some(word) if word == "tier" && cursor.peek().is_some() => {
+                    OwnerName::Tier(cursor.name("the name of a tier")?.to_lowercase())
+                }
+                Some(server) => OwnerName::Server(server),
+            };
+        Ok(Arc::new(ShowSettings { owner, only: None }))
+    },
+};
+
+pub const FLEET: StatementSpec = StatementSpec {
+    words: &["SHOW", "FLEET"],
+    permission: Permission::VIEWER,
+    syntax: "SHOW FLEET",
+    help: "lists the thresholds and budgets of placement and balancing, which ALTER CLUSTER changes",
+    example: "SHOW FLEET",
+    parse: |_| Ok(Arc::new(ShowSettings { owner: OwnerName::Cluster, only: Some(SettingGroup::Placement) })),
+};
+
+const COLUMNS: &[Column] = &[
+    text("setting", "The setting's name."),
+    text("value", "The value in force."),
+    text("default", "The value if nothing sets it."),
+    text("meaning", "What it decides."),
+    text("source", "default, cluster, server, database, or tier and its name."),
+];
+
+pub fn source(owner: Option<SettingOwner<'_>>) -> String {
+    match owner {
+        Some(SettingOwner::Tier(name)) => format!("tier {name}"),
+        _ => owner.map_or("default", |owner| owner.scope().name()).to_owned(),
+    }
+}
+
+#[derive(Debug)]
+struct ShowSettings {
+    owner: OwnerName,
+    only: Option<SettingGroup>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowSettings {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        let map = session.fresh_map().await;
+        let owner = self.owner.find(&map)?;
+        let row = |setting: &Setting| -> ResultRow {
+            let value = map.setting(owner, setting);
+            let (text, default) = (shown(setting, &value.text), shown(setting, setting.default));
+            vec![
+                setting.name.into(),
+                text.into(),
+                default.into(),
+                setting.help.into(),
+                source(value.source).into(),
+            ]
+        };
+        let listed =
+            owner.scope().settings().filter(|setting| self.only.is_none_or(|group| setting.group == group));
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows: listed.map(row).collect() })
+    }
+}

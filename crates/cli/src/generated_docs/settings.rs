@@ -1,0 +1,32 @@
+//! Settings, from their table.
+
+use super::page::ReferencePage;
+use quorate_admin::language::setting::{expected, shown};
+use quorate_model::settings::ALL;
+
+#[test]
+fn page_is_current() {
+    let mut page = ReferencePage::new("Settings", "crates/model/src/settings/table.rs");
+    page.paragraph(
+        "Change a setting on the admin port with `ALTER CLUSTER`, `ALTER TIER`, `ALTER SERVER` or `ALTER DATABASE`.\n\
+         `SHOW SETTINGS` lists the values in force and their source. A node's own settings are in its\n\
+         [configuration file](configuration.md).",
+    );
+    page.code("sql", "ALTER DATABASE shop.app SET pool_mode = 'transaction';\nSHOW SETTINGS OF shop.app;\nALTER DATABASE shop.app RESET pool_mode;");
+    page.paragraph(
+        "A database inherits from its server, and a server from the cluster. For the limits, a server or a database that\n\
+         has a `tier` inherits from that tier instead. Limits, and settings of placement, can change together in one\n\
+         `SET (name = value, …)`; each of the others takes a statement of its own.",
+    );
+    for group in ALL.chunk_by(|a, b| a.group == b.group) {
+        page.heading(&format!("{:?}", group[0].group).replace("Postgres", "PostgreSQL"));
+        page.table(&["Setting", "Set on", "Default", "Values", "Meaning"]);
+        for setting in group {
+            let scopes = Vec::from_iter(setting.scopes.iter().map(|scope| scope.name())).join(", ");
+            let default = Some(shown(setting, setting.default)).filter(|text| !text.is_empty());
+            let default = default.map_or("unset".to_owned(), |text| format!("`{text}`"));
+            page.row(setting.name, &[&scopes, &default, &expected(setting), setting.help]);
+        }
+    }
+    page.check("settings.md");
+}

@@ -1,0 +1,84 @@
+//! What operators set on the cluster, a tier, a server or a database. A new setting is one row of the table.
+
+mod table;
+mod units;
+
+pub use table::*;
+pub use units::Unit;
+
+use crate::Feature;
+use std::ops::RangeInclusive;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Setting {
+    pub name: &'static str,
+    pub kind: SettingKind,
+    /// As it is stored.
+    pub default: &'static str,
+    /// Where it can be set, the widest first.
+    pub scopes: &'static [SettingScope],
+    pub group: SettingGroup,
+    pub help: &'static str,
+    pub feature: Option<Feature>,
+}
+
+/// Values are stored as text. Numbers have their least and their greatest value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingKind {
+    Choice(&'static [&'static str]),
+    Integer(u32, u32),
+    /// A number in the unit, or `unlimited`.
+    Quantity(Unit, u64, u64),
+    /// Typed with a unit. Zero is `never`.
+    Seconds(u64, u64),
+    TierName,
+    Networks,
+    Certificates,
+    ArchiveAddress,
+    PublicKeys,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingScope {
+    Cluster,
+    Tier,
+    Server,
+    Database,
+}
+
+/// A section of the reference. Some also have a `SHOW` statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingGroup {
+    Sessions,
+    Access,
+    Postgres,
+    Limits,
+    Backups,
+    Placement,
+}
+
+impl SettingScope {
+    pub fn name(self) -> &'static str {
+        ["cluster", "tier", "server", "database"][self as usize]
+    }
+
+    pub fn settings(self) -> impl Iterator<Item = &'static Setting> + Clone {
+        ALL.iter().filter(move |setting| setting.scopes.contains(&self))
+    }
+}
+
+impl SettingGroup {
+    pub fn settings(self) -> impl Iterator<Item = &'static Setting> {
+        ALL.iter().filter(move |setting| setting.group == self)
+    }
+}
+
+impl Setting {
+    /// Of an [integer](SettingKind::Integer).
+    pub fn range(&self) -> RangeInclusive<u32> {
+        match self.kind {
+            SettingKind::Integer(least, most) => least..=most,
+            _ => 0..=u32::MAX,
+        }
+    }
+}

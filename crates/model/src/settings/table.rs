@@ -1,0 +1,144 @@
+//! Every setting. A row's comment is its help, in `SHOW SETTINGS` and in the reference.
+
+use super::Setting;
+use super::SettingGroup::*;
+use super::SettingKind::*;
+use super::SettingScope::{self, *};
+use super::Unit::{Bytes, BytesPerSecond, Cores, Count, Milliseconds};
+use crate::Feature;
+
+const MB: u64 = 1 << 20;
+const CENTURY_S: u64 = 100 * 366 * 86_400;
+/// PostgreSQL's `MAX_BACKENDS`.
+const BACKENDS: u32 = 262_143;
+
+const CLUSTER: &[SettingScope] = &[Cluster];
+const SERVER: &[SettingScope] = &[Server];
+const DATABASE: &[SettingScope] = &[Database];
+const INHERITED: &[SettingScope] = &[Cluster, Server, Database];
+const LIMIT: &[SettingScope] = &[Tier, Server, Database];
+
+/// A row is `CONSTANT "name": kind = "default", scopes, group;`. One that the previous release would ignore ends with
+/// `, needs Feature`.
+macro_rules! settings {
+    ($($(#[doc = $help:literal])+ $constant:ident $name:literal: $kind:ident $(($($of:expr),*))? = $default:literal,
+        $scopes:expr, $group:ident $(, needs $feature:ident)?;)*) => {
+        $($(#[doc = $help])+
+        pub const $constant: Setting = Setting {
+            name: $name,
+            kind: $kind $(($($of),*))?,
+            default: $default,
+            scopes: $scopes,
+            group: $group,
+            help: concat!($($help),+).trim_ascii(),
+            feature: [$(Some(Feature::$feature),)? None::<Feature>][0],
+        };)*
+
+        pub const ALL: &[Setting] = &[$($constant),*];
+    };
+}
+
+settings! {
+    /// Whether new sessions have their own server connection, or share a pool on their node.
+    POOL_MODE "pool_mode": Choice(&["session", "transaction"]) = "session", DATABASE, Sessions;
+    /// The server connections of that pool, on each node.
+    POOL_SIZE "pool_size": Integer(1, 65_535) = "20", DATABASE, Sessions;
+    /// Whether the primary returns results while it holds a lease, or only after a secondary has confirmed its role.
+    READS "reads": Choice(&["lease", "confirm"]) = "lease", DATABASE, Sessions;
+    /// Whether to rely on PostgreSQL's synchronous commit, or also check the quorum's WAL positions.
+    COMMITS "commits": Choice(&["guarded", "strict"]) = "guarded", DATABASE, Sessions;
+    /// Whether the new primary is asked about a commit whose reply was lost.
+    OUTCOMES "outcomes": Choice(&["tracked", "untracked"]) = "tracked", DATABASE, Sessions;
+
+    /// The addresses that clients may connect from.
+    ALLOW "allow": Networks = "all", SERVER, Access;
+    /// Whether clients need the role's password, or a certificate whose common name is the role.
+    CLIENT_AUTH "client_auth": Choice(&["password", "certificate", "either", "both"]) = "password", SERVER, Access;
+    /// The CAs of those certificates.
+    CLIENT_CA "client_ca": Certificates = "", SERVER, Access;
+    /// Who must use TLS: nobody, clients of other machines, everybody, or everybody with channel binding.
+    TLS "tls": Choice(&["optional", "remote", "required", "bound"]) = "remote", &[Cluster, Server], Access;
+    /// The server's admin login may create databases until it has this many.
+    MAX_DATABASES "max_databases": Integer(0, u32::MAX) = "32", SERVER, Access;
+
+    // PostgreSQL's ranges, less the values that leave too little for the daemon's sessions, standbys and base backups.
+    /// Connections of each instance, 12 of which are reserved for the daemon.
+    MAX_CONNECTIONS "max_connections": Integer(20, BACKENDS) = "120", CLUSTER, Postgres;
+    /// Prepared transactions of each instance.
+    MAX_PREPARED_TRANSACTIONS "max_prepared_transactions": Integer(0, BACKENDS) = "32", CLUSTER, Postgres;
+    /// WAL senders of each instance.
+    MAX_WAL_SENDERS "max_wal_senders": Integer(10, BACKENDS) = "16", CLUSTER, Postgres;
+    /// Background workers of each instance.
+    MAX_WORKER_PROCESSES "max_worker_processes": Integer(0, BACKENDS) = "8", CLUSTER, Postgres;
+    /// Sizes the lock table of each instance.
+    MAX_LOCKS_PER_TRANSACTION "max_locks_per_transaction": Integer(10, i32::MAX as u32) = "64", CLUSTER, Postgres;
+
+    // The lower limits leave enough for a session to log in and for an empty database to exist.
+    /// A named set of the limits below. A database's own tier replaces the limits that it inherits.
+    TIER "tier": TierName = "", &[Server, Database], Limits;
+    /// CPUs that the database gets however busy the others are.
+    CPU "cpu": Quantity(Cores, 10, 100_000) = "unlimited", LIMIT, Limits;
+    /// CPUs that its sessions use at most.
+    CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits;
+    /// Private memory of one backend.
+    SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    // PostgreSQL counts them in a signed 32-bit number of kB.
+    /// Temporary files of one backend.
+    TEMP_FILES "temp_files": Quantity(Bytes, MB, (1 << 41) - MB) = "unlimited", LIMIT, Limits;
+    /// The size at which the database becomes read-only.
+    STORAGE "storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    /// WAL written.
+    LOG_RATE "log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits;
+    /// Client connections.
+    SESSIONS "sessions": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    /// Statements that run at once.
+    ACTIVE_STATEMENTS "active_statements": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    /// Logins, with a burst of one second's worth.
+    LOGINS_PER_SECOND "logins_per_second": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    /// Bytes sent to its clients.
+    OUTPUT_RATE "output_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits;
+    /// How long a transaction may stay open.
+    TRANSACTION_AGE "transaction_age": Quantity(Milliseconds, 1_000, 365 * 86_400_000) = "unlimited", LIMIT, Limits;
+    /// WAL of one transaction.
+    TRANSACTION_LOG "transaction_log": Quantity(Bytes, MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    /// A session's rows in `pg_locks`.
+    TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits;
+
+    /// The directory or object storage for backups.
+    ARCHIVE "archive": ArchiveAddress = "none", INHERITED, Backups;
+    /// Encrypts the backups. The secret half of each key opens them.
+    ARCHIVE_RECOVERY_KEY "archive_recovery_key": PublicKeys = "none", INHERITED, Backups;
+    /// Every second of this time can be restored.
+    ARCHIVE_KEEP "archive_keep": Seconds(1, CENTURY_S) = "1209600", INHERITED, Backups;
+    /// Everything stays this much longer. It must exceed the time of a base backup.
+    ARCHIVE_GRACE "archive_grace": Seconds(1, CENTURY_S) = "172800", INHERITED, Backups;
+    /// How often new WAL is archived.
+    ARCHIVE_RPO "archive_rpo": Seconds(1, 3_600) = "1", INHERITED, Backups;
+    /// A base backup is taken when the WAL since the last one would replay for longer, and at least weekly.
+    ARCHIVE_MAX_REPLAY "archive_max_replay": Seconds(1, CENTURY_S) = "300", INHERITED, Backups;
+    /// How often a restore is tested.
+    ARCHIVE_PROOF_EVERY "archive_proof_every": Seconds(0, CENTURY_S) = "2592000", INHERITED, Backups;
+
+    /// Whether load is evened out without REBALANCE.
+    BALANCE "balance": Choice(&["automatic", "manual"]) = "manual", CLUSTER, Placement;
+    /// Primaries or replicas by which a node must differ from its share.
+    BALANCE_COUNT "balance_count": Integer(1, 100_000) = "3", CLUSTER, Placement;
+    /// By how much its primaries must differ as well.
+    BALANCE_PRIMARIES_PERCENT "balance_primaries_percent": Integer(1, 1_000) = "10", CLUSTER, Placement;
+    /// By how much its replicas, CPU use or data must differ.
+    BALANCE_LOAD_PERCENT "balance_load_percent": Integer(1, 1_000) = "20", CLUSTER, Placement;
+    /// Nothing moves by itself for this long after a node came or went.
+    BALANCE_QUIET_S "balance_quiet_s": Integer(1, 604_800) = "120", CLUSTER, Placement;
+    /// Automatic balancing leaves a database alone for this long after a step.
+    BALANCE_REST_S "balance_rest_s": Integer(0, 604_800) = "3600", CLUSTER, Placement;
+    /// Concurrent switchovers of plans, drains and removals.
+    SWAPS_AT_ONCE "swaps_at_once": Integer(1, 1_000) = "4", CLUSTER, Placement;
+    /// Their concurrent moves. A node has at most one in and one out.
+    MOVES_AT_ONCE "moves_at_once": Integer(1, 1_000) = "2", CLUSTER, Placement;
+    /// Lost replicas that a node receives at once, and that it sends.
+    REBUILDS_PER_NODE "rebuilds_per_node": Integer(1, 100) = "2", CLUSTER, Placement;
+    /// No replica is placed that would fill a disk beyond this.
+    DISK_LIMIT_PERCENT "disk_limit_percent": Integer(1, 100) = "80", CLUSTER, Placement;
+    /// UNDROP DATABASE works for this long, if disks allow.
+    KEEP_DROPPED_S "keep_dropped_s": Integer(0, u32::MAX) = "604800", CLUSTER, Placement;
+}
