@@ -23,9 +23,7 @@ pub struct ProcessTimes {
 }
 
 pub fn times(pid: u32) -> Option<ProcessTimes> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything.
-    let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().take(15).collect();
+    let fields = quorate_pg_files::process::stat_fields(pid)?;
     let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
     let ms = |at| Some((number(at)? + number(at + 1)?) * MS_PER_TICK);
     Some(ProcessTimes { parent: number(1)?.try_into().ok()?, cpu_ms: ms(11)?, children_cpu_ms: ms(13)? })

@@ -1,13 +1,11 @@
-//! Unix milliseconds as ISO 8601 in UTC, without a calendar library.
+//! Unix milliseconds as ISO 8601 in UTC.
 
-use quorate_model::availability::civil_date;
+use chrono::{DateTime, SecondsFormat, Utc};
 
 /// `2026-03-01T07:05:09.042Z`
 pub fn iso8601(unix_ms: u64) -> String {
-    let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    let (year, month, day) = civil_date(days);
-    let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000)
+    let time = unix_ms.try_into().ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 #[cfg(test)]

@@ -538,14 +538,9 @@ impl Config {
     pub fn cluster_key(&self) -> anyhow::Result<[u8; 32]> {
         let path = &self.cluster_key_file;
         let text = read_text(path).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
-        let text = text.trim();
-        anyhow::ensure!(text.len() == 64, "{}: must hold 64 hexadecimal digits", path.display());
         let mut key = [0; 32];
-        for (byte, pair) in key.iter_mut().zip(text.as_bytes().chunks(2)) {
-            let pair = std::str::from_utf8(pair)?;
-            *byte = u8::from_str_radix(pair, 16)
-                .map_err(|_| anyhow::anyhow!("{}: must hold 64 hexadecimal digits", path.display()))?;
-        }
+        hex::decode_to_slice(text.trim(), &mut key)
+            .map_err(|_| anyhow::anyhow!("{}: must hold 64 hexadecimal digits", path.display()))?;
         Ok(key)
     }
 }
@@ -557,9 +552,7 @@ fn read_text(path: &Path) -> std::io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
+pub use hex::encode as hex;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,6 @@
-//! PostgreSQL's files, for the crates that read them: the formats of WAL, and access that follows no symbolic link.
+//! PostgreSQL's files and processes, for the crates that read them.
 
 pub mod no_links;
+pub mod process;
+pub mod record;
 pub mod wal;

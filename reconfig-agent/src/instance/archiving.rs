@@ -3,9 +3,10 @@
 use super::Instance;
 use super::error::InstanceError;
 use super::paths::SOCKET_NAME;
-use super::session::{quote_literal, within};
+use super::session::within;
 use super::settings::SUPERUSER;
 use super::wal::Segments;
+use postgres_protocol::escape::escape_literal;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
@@ -82,7 +83,7 @@ impl Instance {
 
     /// On a primary. Returns once a quorum has the point, which ends at the result.
     pub async fn create_restore_point(&self, name: &str) -> Result<Lsn, InstanceError> {
-        let sql = format!("SELECT pg_create_restore_point({})", quote_literal(name));
+        let sql = format!("SELECT pg_create_restore_point({})", escape_literal(name));
         let lsn = self.inner.sessions.row("creating a restore point", &sql, DEADLINE).await?.lsn(0)?;
         self.barrier(DEADLINE).await.map(|_| lsn)
     }

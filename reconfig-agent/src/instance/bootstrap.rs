@@ -9,10 +9,11 @@ use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::StartRole;
 use super::process;
 use super::restore::{self, RestoreSource};
-use super::session::{SqlPurpose, SqlSession, quote_identifier, quote_literal, within};
+use super::session::{SqlPurpose, SqlSession, within};
 use super::settings::SUPERUSER;
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::Epoch;
 use quorate_model::configuration::{CLOSE_SETTINGS_VIEW, SENTINEL_SYNC_NAMES};
 use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database};
@@ -234,7 +235,7 @@ impl Inner {
 
     async fn create_tenant(&self, session: &SqlSession, wanted: &Bootstrap) -> Result<(), InstanceError> {
         session.set_secret("quorate.verifier", &wanted.verifier).await?;
-        let login = quote_literal(&wanted.login);
+        let login = escape_literal(&wanted.login);
         let attributes = self.pg.version().tenant_role_attributes();
         let role = format!(
             "DO $do$ BEGIN
@@ -244,10 +245,11 @@ impl Inner {
         );
         session.rows("making the tenant's login", &role).await?;
 
-        let name = quote_identifier(&wanted.database_name);
-        let owner = quote_identifier(&wanted.login);
+        let name = escape_identifier(&wanted.database_name);
+        let owner = escape_identifier(&wanted.login);
         let create = async |options: &[(&str, String)]| {
-            let options = options.iter().map(|(option, value)| format!(" {option} {}", quote_literal(value)));
+            let options =
+                options.iter().map(|(option, value)| format!(" {option} {}", escape_literal(value)));
             let sql = format!(
                 "CREATE DATABASE {name} OWNER {owner} TEMPLATE template0{}",
                 String::from_iter(options)
@@ -298,12 +300,12 @@ async fn take_over_copy(
     inside.rows(WHAT, "SET ROLE NONE").await?;
     for prepared in inside.rows(WHAT, "SELECT gid FROM pg_prepared_xacts").await? {
         inside
-            .rows(WHAT, &format!("ROLLBACK PREPARED {}", quote_literal(&prepared.get::<String>(0)?)))
+            .rows(WHAT, &format!("ROLLBACK PREPARED {}", escape_literal(&prepared.get::<String>(0)?)))
             .await?;
     }
     drop(inside);
-    let former = quote_identifier(&former);
-    let (name, owner) = (quote_identifier(&wanted.database_name), quote_identifier(&wanted.login));
+    let former = escape_identifier(&former);
+    let (name, owner) = (escape_identifier(&wanted.database_name), escape_identifier(&wanted.login));
     session.set_secret("quorate.verifier", &wanted.verifier).await?;
     let sql = format!(
         "ALTER DATABASE {former} RENAME TO {name};
@@ -314,7 +316,7 @@ async fn take_over_copy(
          DELETE FROM pg_shdepend WHERE (classid, objid, deptype) = ('pg_database'::regclass, {oid}, 'a');
          DELETE FROM pg_db_role_setting WHERE setdatabase = {oid};
          DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
-        quote_literal(&wanted.login)
+        escape_literal(&wanted.login)
     );
     session.rows(WHAT, &sql).await?;
     // A scan of the files or of the log must not find the template's epoch.

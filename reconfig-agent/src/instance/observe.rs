@@ -2,9 +2,10 @@
 
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
-use super::session::{SqlPurpose, quote_literal, within};
+use super::session::{SqlPurpose, within};
 use super::{Inner, Instance};
 use parking_lot::Mutex;
+use postgres_protocol::escape::escape_literal;
 use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -227,14 +228,14 @@ impl Inner {
             let in_use = row.is_true(1)?;
             all_gone &= !(is_spare && in_use);
             if is_spare && !in_use {
-                let name = quote_literal(name);
+                let name = escape_literal(name);
                 statements.push(format!("SELECT pg_drop_replication_slot({name})"));
             } else {
                 present.insert(name.to_owned());
             }
         }
         for name in names.difference(&present) {
-            let name = quote_literal(name);
+            let name = escape_literal(name);
             statements.push(format!("SELECT pg_create_physical_replication_slot({name}, {reserve})"));
         }
         for statement in statements {

@@ -66,9 +66,7 @@ pub fn is_runnable(pid: u32) -> bool {
 }
 
 fn scheduler_state(pid: u32) -> Option<char> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name of the program, in parentheses, may hold anything; the state follows it.
-    stat.rsplit_once(')')?.1.trim_start().chars().next()
+    quorate_pg_files::process::stat_fields(pid)?.first()?.chars().next()
 }
 
 /// Signals the processes on `data` until they are gone or `grace` ends. Returns the survivors.

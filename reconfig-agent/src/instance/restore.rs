@@ -6,9 +6,10 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::paths::SOCKET_NAME;
-use super::session::{SqlSession, quote_literal, within};
+use super::session::{SqlSession, within};
 use super::settings::{SUPERUSER, conninfo_value};
 use super::{Inner, no_links, process, spawn};
+use postgres_protocol::escape::escape_literal;
 use quorate_model::ClusterSetting;
 use rustix::process::{Pid, Signal};
 use std::path::Path;
@@ -180,8 +181,8 @@ pub(super) async fn take_over(
         "UPDATE pg_database SET datname = {} WHERE oid = (SELECT min(oid) FROM pg_database
              WHERE datname NOT IN (current_database(), 'template0', 'template1'));
          DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
-        quote_literal(name),
-        quote_literal(login)
+        escape_literal(name),
+        escape_literal(login)
     );
     if !source.is_same_server {
         // Its roles would be dropped, as ones that the server has no more. Now they are the database's own.

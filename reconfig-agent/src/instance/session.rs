@@ -330,12 +330,3 @@ pub async fn within<T>(
         Err(_) => Err(InstanceError::Timeout { what, after: deadline }),
     }
 }
-
-pub fn quote_literal(text: &str) -> String {
-    let escape = if text.contains('\\') { " E" } else { "" };
-    format!("{escape}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
-}
-
-pub fn quote_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}

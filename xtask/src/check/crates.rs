@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("pg-files", "model"),
     ("transport", "model recorded"),
     ("ring", "clock model recorded"),
-    ("throttle", "model"),
+    ("throttle", "model pg-files"),
     ("fleet", "model"),
     ("partition-map", "model transport recorded"),
     ("reconfig-agent", "clock model pg-files transport fleet recorded"),
@@ -33,7 +33,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "node",
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
-        config control governor admin recorded",
+        config control governor admin pg-files recorded",
     ),
     ("quorate", "node clock model transport partition-map ring reconfig-agent archive proxy config admin"),
     // Runs the daemon's control plane in one process, on a simulated platform.

@@ -7,9 +7,9 @@ use crate::error::{ArchiveError, ArchiveResult};
 use crate::names::{Moment, PointDigest, moment};
 use bytes::Buf;
 use quorate_model::Lsn;
+use quorate_pg_files::record::{CHECKSUM_AT, HEADER_BYTES, WalRecord};
 use quorate_pg_files::wal::{self, PAGE_BYTES};
 
-const RECORD_HEADER_BYTES: usize = 24;
 /// The header, and a restore point with its name.
 const HEAD_BYTES: usize = 128;
 const PAGE_CONTINUES: u16 = 0x1;
@@ -141,7 +141,7 @@ impl RecordWalker {
         let wanted = if record.length == 0 { 4 } else { record.length };
         let part = &bytes[..bytes.len().min(wanted - record.done)];
         record.head.extend_from_slice(&part[..part.len().min(HEAD_BYTES - record.head.len())]);
-        let in_header = RECORD_HEADER_BYTES.saturating_sub(record.done).min(part.len());
+        let in_header = HEADER_BYTES.saturating_sub(record.done).min(part.len());
         record.checksum = crc32c::crc32c_append(record.checksum, &part[in_header..]);
         record.done += part.len();
         let end = Lsn(self.at + part.len() as u64);
@@ -150,14 +150,14 @@ impl RecordWalker {
             if std::mem::take(&mut self.may_be_switched) && record.length == 0 {
                 self.close(self.facts.segments.round_up(end));
                 return Ok(part.len());
-            } else if record.length < RECORD_HEADER_BYTES {
+            } else if record.length < HEADER_BYTES {
                 return Err("no record begins there");
             }
         }
         if record.done != record.length {
             self.open = Some(record);
         } else if record.is_rest {
-            self.may_be_switched = record.length < RECORD_HEADER_BYTES;
+            self.may_be_switched = record.length < HEADER_BYTES;
             self.close(wal::align(end));
         } else {
             visit(self.finish(&record, end)?);
@@ -166,14 +166,15 @@ impl RecordWalker {
     }
 
     fn finish(&mut self, record: &OpenRecord, end: Lsn) -> Result<WalkedRecord, &'static str> {
-        let head = &record.head;
-        if crc32c::crc32c_append(record.checksum, &head[..20]) != (&head[20..]).get_u32_ne() {
+        let (header, body) = record.head.split_first_chunk().ok_or("no record begins there")?;
+        let head = WalRecord::new(header, &[]);
+        if crc32c::crc32c_append(record.checksum, &header[..CHECKSUM_AT]) != head.checksum {
             return Err("the record's checksum is wrong");
         }
-        if self.last_start.replace(record.start).is_some_and(|last| last != (&head[8..]).get_u64_ne()) {
+        if self.last_start.replace(record.start).is_some_and(|last| last != head.previous) {
             return Err("the record does not follow the one before");
         }
-        let kind = kind_of(head).ok_or("a commit or restore point has an unknown form")?;
+        let kind = kind_of(&head, body).ok_or("a commit or restore point has an unknown form")?;
         let end =
             if kind == RecordKind::Switch { self.facts.segments.round_up(end) } else { wal::align(end) };
         let before = Lsn(self.ends[1]);
@@ -187,23 +188,22 @@ impl RecordWalker {
 }
 
 /// The numbers are those of `rmgrlist.h`, `xact.h` and `pg_control.h`, the same from 15 to 18.
-fn kind_of(head: &[u8]) -> Option<RecordKind> {
-    Some(match (head[17], head[16] & 0xF0) {
+fn kind_of(head: &WalRecord<'_>, body: &[u8]) -> Option<RecordKind> {
+    Some(match (head.manager, head.info) {
         (0, 0x40) => RecordKind::Switch,
         (0, 0x70) => {
-            RecordKind::Point(PointDigest::of(main_data(head)?.get(8..)?.split(|byte| *byte == 0).next()?))
+            RecordKind::Point(PointDigest::of(main_data(body)?.get(8..)?.split(|byte| *byte == 0).next()?))
         }
         // Of an ordinary and of a prepared transaction.
         (1, info) if matches!(info & 0x70, 0x00 | 0x30) => {
-            RecordKind::Commit(moment(main_data(head)?.try_get_i64_ne().ok()?.saturating_add(YEAR_2000_US)))
+            RecordKind::Commit(moment(main_data(body)?.try_get_i64_ne().ok()?.saturating_add(YEAR_2000_US)))
         }
         _ => RecordKind::Other,
     })
 }
 
 /// Of a record that changes no page.
-fn main_data(head: &[u8]) -> Option<&[u8]> {
-    let mut rest = &head[RECORD_HEADER_BYTES..];
+fn main_data(mut rest: &[u8]) -> Option<&[u8]> {
     loop {
         rest = match rest.first()? {
             255 => return rest.get(2..),

@@ -123,11 +123,11 @@ fn make_keys(config: &Config) -> anyhow::Result<Arc<Identity>> {
         &authority.sign(&request, SystemTime::now())?,
         Secrecy::Public,
     )?;
-    write(&config.cluster_key_file, &hex(&rand::random::<[u8; 32]>()), Secrecy::Secret)?;
+    write(&config.cluster_key_file, &hex(rand::random::<[u8; 32]>()), Secrecy::Secret)?;
     let given = std::env::var("QUORATE_ADMIN_PASSWORD").ok().filter(|password| !password.trim().is_empty());
     write(
         &config.admin.password_file,
-        &given.unwrap_or_else(|| hex(&rand::random::<[u8; 16]>())),
+        &given.unwrap_or_else(|| hex(rand::random::<[u8; 16]>())),
         Secrecy::Secret,
     )?;
     Ok(Identity::load(node, directory)?)

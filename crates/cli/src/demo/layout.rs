@@ -79,7 +79,7 @@ impl DemoLayout {
             builder.create(&authority_dir)?;
             Authority::create(&authority_dir)?
         };
-        write_once(&directory.join("cluster.key"), || hex(&rand::random::<[u8; 32]>()))?;
+        write_once(&directory.join("cluster.key"), || hex(rand::random::<[u8; 32]>()))?;
         write_once(&directory.join("admin.password"), || "admin".to_owned())?;
         let nodes: Vec<Config> = (1..=count).map(|i| node(directory, i, count, base_port)).collect();
         for config in &nodes {

@@ -9,7 +9,7 @@ mod month;
 mod tests;
 
 pub use history::{Downtime, Interruption, InterruptionCause, MAX_INTERRUPTIONS};
-pub use month::{MONTHS_KEPT, Month, civil_date};
+pub use month::{MONTHS_KEPT, Month};
 
 use crate::shared::ChunkedMap;
 use crate::{Database, DatabaseId, Phase, ServerId};

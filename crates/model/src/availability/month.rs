@@ -1,14 +1,11 @@
-//! Calendar months in UTC, without a calendar library (Howard Hinnant, "chrono-Compatible Low-Level Date
-//! Algorithms").
+//! Calendar months in UTC.
 
+use chrono::{DateTime, Datelike, Months};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The current month and the twelve before it.
 pub const MONTHS_KEPT: u32 = 13;
-const DAY_MS: u64 = 86_400_000;
-/// Days from 1 March of year 0 to 1970-01-01.
-const EPOCH_DAY: u64 = 719_468;
 
 /// Counted from January 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -16,8 +13,9 @@ pub struct Month(u32);
 
 impl Month {
     pub fn of(unix_ms: u64) -> Month {
-        let (year, month, _) = civil_date(unix_ms / DAY_MS);
-        Month(((year.min(9999) - 1970) * 12 + month - 1) as u32)
+        let time = DateTime::from_timestamp_millis(unix_ms.try_into().unwrap_or(i64::MAX))
+            .unwrap_or(DateTime::<chrono::Utc>::MAX_UTC);
+        Month((time.year().min(9999) - 1970) as u32 * 12 + time.month0())
     }
 
     /// Parses `2026-03`.
@@ -39,10 +37,9 @@ impl Month {
     }
 
     pub fn start_ms(self) -> u64 {
-        // Years begin in March here, so that the leap day is last.
-        let months = 1970 * 12 + u64::from(self.0) - 2;
-        let (year, month) = (months / 12, months % 12);
-        (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 - EPOCH_DAY) * DAY_MS
+        DateTime::UNIX_EPOCH
+            .checked_add_months(Months::new(self.0))
+            .map_or(u64::MAX, |time| time.timestamp_millis() as u64)
     }
 
     /// How much of a period lies in this month.
@@ -55,16 +52,4 @@ impl fmt::Display for Month {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:02}", 1970 + self.0 / 12, self.0 % 12 + 1)
     }
-}
-
-/// Year, month and day of a count of days since 1970-01-01, by counting eras of 400 years.
-pub fn civil_date(days: u64) -> (u64, u64, u64) {
-    let days = days + EPOCH_DAY;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }

@@ -173,7 +173,7 @@ impl Admission {
             certificate: certificate
                 .ok_or_else(|| Unfinished("no node has signed the certificate".to_owned()))?,
             authorities,
-            cluster_key: crate::config::hex(&cluster_key),
+            cluster_key: crate::config::hex(cluster_key),
             admin_user: self.config.admin.user.clone(),
             admin_password,
         })))

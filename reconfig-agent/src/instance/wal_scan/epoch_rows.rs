@@ -6,13 +6,13 @@
 //! The table is recognised by the shape of its rows, which needs no catalog and survives `VACUUM FULL`. Formats:
 //! `bufpage.h`, `htup_details.h`, `heapam_xlog.h` and `clog.c`, the same from 15 to 18.
 
-use super::record::{BlockChange, WalRecord};
 use super::unexpected;
 use crate::instance::error::InstanceError;
 use crate::instance::no_links;
 use crate::instance::wal::PAGE_BYTES;
 use bytes::Buf;
 use quorate_model::{Epoch, Lsn};
+use quorate_pg_files::record::{BlockChange, WalRecord};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;

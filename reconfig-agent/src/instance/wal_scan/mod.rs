@@ -5,7 +5,6 @@
 
 mod epoch_rows;
 mod reader;
-mod record;
 
 use super::error::InstanceError;
 use epoch_rows::EpochRows;

@@ -1,12 +1,12 @@
 //! Reads whole, checksummed records from `pg_wal`, across pages, segments and timelines.
 
-use super::record::{CHECKSUM_AT, HEADER_BYTES, WalRecord};
 use crate::instance::error::InstanceError;
 use crate::instance::no_links;
 use crate::instance::position::segments;
 use crate::instance::wal::{self, PAGE_BYTES, Segments};
 use bytes::Buf;
 use quorate_model::{Lsn, Timeline};
+use quorate_pg_files::record::{CHECKSUM_AT, HEADER_BYTES, WalRecord};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -47,7 +47,7 @@ impl MadeLog {
             _ => ([0, 10], Vec::new()),
         };
         body.resize(body.len() + payload, 0xAB);
-        let length = (RECORD_HEADER_BYTES + body.len()) as u32;
+        let length = (HEADER_BYTES + body.len()) as u32;
         let header =
             [&length.to_le_bytes()[..], &[0; 4], &self.last_start.to_le_bytes(), &tag, &[0; 2]].concat();
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&body), &header);

@@ -4,7 +4,7 @@
 //! header (24) | block headers | main data header | for each block: page image, data | main data
 //! ```
 
-use crate::instance::wal::PAGE_BYTES;
+use crate::wal::PAGE_BYTES;
 use bytes::Buf;
 use quorate_model::Timeline;
 
@@ -21,8 +21,9 @@ pub struct WalRecord<'a> {
     /// Where the record before this one starts.
     pub previous: u64,
     pub checksum: u32,
-    info: u8,
-    manager: u8,
+    /// The kind of record, within its resource manager.
+    pub info: u8,
+    pub manager: u8,
     /// Everything behind the header. Empty for a record too long to be kept.
     body: &'a [u8],
 }
