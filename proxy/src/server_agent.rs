@@ -15,7 +15,7 @@ pub struct ServerAnswer {
 pub trait ServerAgent: Send + Sync + 'static {
     /// Returns when the server's database `postgres` takes logins.
     async fn make_server_database(&self, server: ServerId) -> Result<(), SqlError>;
-    /// `order` is the text of a [`DatabaseOrder`](crate::sql::server::DatabaseOrder).
+    /// `order` is the text of a [`DatabaseStatement`](crate::sql::server::DatabaseOrder).
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer;
     /// Takes the changes of roles and extensions that a session has committed to the map and to the other databases.
     /// `mentioned`: the names in its statements about roles.

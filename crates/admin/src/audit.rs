@@ -6,7 +6,7 @@ use super::language::lexer::{AdminToken, Lexeme};
 use super::language::quote;
 use super::result::{ResultValue, StatementResult};
 use super::statement::OPERATION_COLUMNS;
-use quorate_model::access::{MAX_ORDERS, OrderOutcome, OrderRecord};
+use quorate_model::access::{AuditOutcome, AuditRecord, MAX_AUDIT_RECORDS};
 use quorate_model::{AccessCommand, Command, OperationId, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,18 +28,18 @@ pub struct AuditLog {
 /// The record of a statement that runs. If it is dropped, it was interrupted.
 pub struct AuditEntry {
     log: Arc<AuditLog>,
-    record: Option<OrderRecord>,
+    record: Option<AuditRecord>,
 }
 
 impl AuditLog {
     pub fn new(context: Arc<dyn AdminContext>) -> Arc<AuditLog> {
-        Arc::new(AuditLog { context, slots: Arc::new(Semaphore::new(MAX_ORDERS)) })
+        Arc::new(AuditLog { context, slots: Arc::new(Semaphore::new(MAX_AUDIT_RECORDS)) })
     }
 
     pub fn begin(self: &Arc<Self>, caller: &AdminCaller, statement: &str, is_minor: bool) -> AuditEntry {
         // The daemon may end before the statement does.
         tracing::info!(operator = caller.name, client = caller.client(), statement, "an order begins");
-        let record = OrderRecord {
+        let record = AuditRecord {
             id: 0,
             at_ms: self.context.now_ms(),
             took_ms: 0,
@@ -47,16 +47,16 @@ impl AuditLog {
             operator: caller.name.clone(),
             client: caller.client(),
             statement: statement.to_owned(),
-            outcome: OrderOutcome::Interrupted,
+            outcome: AuditOutcome::Interrupted,
             is_minor,
         };
         AuditEntry { log: self.clone(), record: Some(record) }
     }
 
-    fn write(&self, mut record: OrderRecord) -> Option<JoinHandle<()>> {
+    fn write(&self, mut record: AuditRecord) -> Option<JoinHandle<()>> {
         let context = self.context.clone();
         record.took_ms = context.now_ms().saturating_sub(record.at_ms);
-        let OrderRecord { operator, client, statement, outcome, took_ms, .. } = &record;
+        let AuditRecord { operator, client, statement, outcome, took_ms, .. } = &record;
         tracing::info!(operator, client, statement, outcome = outcome.to_string(), took_ms, "order");
         let slot = self.slots.clone().try_acquire_owned().ok()?;
         let command = Command::Access(AccessCommand::RecordOrder(record));
@@ -72,9 +72,9 @@ impl AuditLog {
 }
 
 impl AuditEntry {
-    pub async fn end(mut self, outcome: OrderOutcome) {
+    pub async fn end(mut self, outcome: AuditOutcome) {
         if let Some(recording) =
-            self.record.take().and_then(|record| self.log.write(OrderRecord { outcome, ..record }))
+            self.record.take().and_then(|record| self.log.write(AuditRecord { outcome, ..record }))
         {
             let _ = tokio::time::timeout(PATIENCE, recording).await;
         }
@@ -89,17 +89,17 @@ impl Drop for AuditEntry {
     }
 }
 
-pub fn outcome(result: &Result<StatementResult, SqlError>) -> OrderOutcome {
+pub fn outcome(result: &Result<StatementResult, SqlError>) -> AuditOutcome {
     match result {
-        Err(error) => OrderOutcome::Failed(one_line(&format!("{} {}", error.code, error.message))),
+        Err(error) => AuditOutcome::Failed(one_line(&format!("{} {}", error.code, error.message))),
         Ok(StatementResult::Rows { columns, rows, .. }) if *columns == OPERATION_COLUMNS => {
             let id = match rows.first().and_then(|row| row.first()) {
                 Some(ResultValue::Text(id)) => id.strip_prefix("op").and_then(|number| number.parse().ok()),
                 _ => None,
             };
-            id.map_or(OrderOutcome::Done, |id| OrderOutcome::Began(OperationId(id)))
+            id.map_or(AuditOutcome::Done, |id| AuditOutcome::Began(OperationId(id)))
         }
-        Ok(_) => OrderOutcome::Done,
+        Ok(_) => AuditOutcome::Done,
     }
 }
 

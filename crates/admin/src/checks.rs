@@ -1,4 +1,4 @@
-//! Judges what the nodes have found out about their machines and the ways between them. Pure.
+//! Evaluates what the nodes have found out about their machines and the ways between them. Pure.
 
 use crate::inspection::{Examination, Vitals};
 use quorate_governor::exchange::ThrottleReport;
@@ -41,7 +41,7 @@ struct Check {
 }
 
 impl Check {
-    fn judge(self, fine: String, mut faults: Vec<String>) -> Vec<CheckResult> {
+    fn evaluate(self, fine: String, mut faults: Vec<String>) -> Vec<CheckResult> {
         let Check { name: check, result, hint } = self;
         if faults.is_empty() {
             return vec![CheckResult { check, result: "ok", detail: fine, hint: None }];
@@ -62,17 +62,17 @@ fn warning(name: &'static str, hint: &'static str) -> Check {
     Check { name, result: "warning", hint }
 }
 
-pub fn judge(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     let silent = map.nodes.values().filter(|node| !found.examinations.contains_key(&node.id));
-    let nodes = failed("nodes", "Start it. The other checks leave it out.").judge(
+    let nodes = failed("nodes", "Start it. The other checks leave it out.").evaluate(
         format!("all {} answer", map.nodes.len()),
         silent.map(|node| format!("{} does not answer", node.name)).collect(),
     );
     let warnings = map.nodes.values().flat_map(|node| {
-        crate::walls::warnings(map, node.id).into_iter().map(|text| format!("{}: {text}", node.name))
+        crate::isolation::warnings(map, node.id).into_iter().map(|text| format!("{}: {text}", node.name))
     });
     let access = warning("access", "See the manual's page on access.")
-        .judge("no known fault".to_owned(), warnings.collect());
+        .evaluate("no known fault".to_owned(), warnings.collect());
     [nodes, ports(map, found), clocks(map, found), machines(map, found), versions(map, found), access]
         .into_iter()
         .flatten()
@@ -91,8 +91,8 @@ fn ports(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         }
     }
     let hint = "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
-    let judge = |name, faults| failed(name, hint).judge(format!("all {ways} ways pass"), faults);
-    judge("tcp", tcp).into_iter().chain(judge("udp", udp)).collect()
+    let evaluate = |name, faults| failed(name, hint).evaluate(format!("all {ways} ways pass"), faults);
+    evaluate("tcp", tcp).into_iter().chain(evaluate("udp", udp)).collect()
 }
 
 fn clocks(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
@@ -104,7 +104,7 @@ fn clocks(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
             .then(|| format!("{} is {} s {how} the node that was asked", map.name_of(*node), ms / 1_000))
     });
     warning("clocks", "Run NTP on all nodes.")
-        .judge(format!("within {} s", MAX_CLOCK_OFFSET_MS / 1_000), off.collect())
+        .evaluate(format!("within {} s", MAX_CLOCK_OFFSET_MS / 1_000), off.collect())
 }
 
 fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
@@ -116,7 +116,7 @@ fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         found.examinations.values().filter_map(|examination| examination.flush_ms).max().unwrap_or(0);
     let flush =
         warning("flush", "Every commit waits for two flushes. Look at that disk and at who else uses it.")
-            .judge(format!("at most {slowest} ms"), slow.collect());
+            .evaluate(format!("at most {slowest} ms"), slow.collect());
 
     let free = Vec::from_iter(
         found.vitals.iter().map(|(node, (_, vitals))| (*node, vitals.shared_memory.map_or(0, |room| room.0))),
@@ -124,7 +124,7 @@ fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     let small = free.iter().filter(|(_, free)| *free < MIN_SHARED_MEMORY);
     let least = Size(free.iter().map(|(_, free)| *free).min().unwrap_or(0));
     let shared = warning("/dev/shm", "Parallel queries need it. Enlarge it; in Compose with shm_size.")
-        .judge(
+        .evaluate(
             format!("at least {least} free"),
             small.map(|(node, free)| format!("{}: {} free", map.name_of(*node), Size(*free))).collect(),
         );
@@ -134,7 +134,7 @@ fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         "cgroups",
         "cpu and cpu_max of objectives have no effect there. The package's unit delegates them.",
     )
-    .judge(
+    .evaluate(
         "processors can be shared".to_owned(),
         without.map(|(node, report)| format!("{}: {}", map.name_of(*node), report.shares)).collect(),
     );
@@ -156,7 +156,7 @@ fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
             .iter()
             .filter(|_| nodes.len() > 1)
             .map(|(version, names)| format!("{version} on {}", some(names)));
-        check.judge(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
+        check.evaluate(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
     };
     let collations = |node| {
         let of_majors =
@@ -209,7 +209,7 @@ mod tests {
             found.vitals.insert(id, (5_000..=9_500, vitals));
         }
         let faults = |found: &NodeFindings| {
-            let faulty = judge(&map, found).into_iter().filter(|row| row.result != "ok");
+            let faulty = evaluate(&map, found).into_iter().filter(|row| row.result != "ok");
             Vec::from_iter(faulty.map(|row| format!("{}: {}", row.check, row.detail)))
         };
         assert_eq!(faults(&found), [""; 0]);

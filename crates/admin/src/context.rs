@@ -1,8 +1,8 @@
 //! The interface between the admin port and the daemon. Tests implement it with a fake cluster.
 
-use crate::attendance::Attendance;
 use crate::inspection::{Inspected, Inspection};
-use crate::restart::{ProgramStatus, RestartOrder};
+use crate::reachability::Reachability;
+use crate::restart::{ProgramStatus, RestartRequest};
 use quorate_config::Config;
 use quorate_config::token::JoinToken;
 use quorate_governor::exchange::ThrottleReport;
@@ -39,7 +39,7 @@ pub trait AdminContext: Send + Sync + 'static {
     /// From every node that answers within a short deadline.
     async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport>;
     /// Which nodes answer within a short deadline.
-    async fn attendance(&self) -> Attendance;
+    async fn reachability(&self) -> Reachability;
     /// The nodes that answer and have the authority's key.
     async fn signers(&self) -> BTreeSet<NodeId>;
     /// A new token with the addresses of some nodes. It is not valid until the map has it.
@@ -61,7 +61,7 @@ pub trait AdminContext: Send + Sync + 'static {
     /// Reports a node to the coordinator as suspected.
     async fn suspect(&self, node: NodeId) -> Result<(), SqlError>;
     /// Passes an order to a node.
-    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, SqlError>;
+    async fn request_restart(&self, node: NodeId, order: RestartRequest) -> Result<ProgramStatus, SqlError>;
     /// This node's file.
     fn config(&self) -> &Config;
     /// `None` if the node does not answer in time.

@@ -7,7 +7,7 @@ use crate::parser::ParsedStatement;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::StatementContext;
-use quorate_model::access::OrderOutcome;
+use quorate_model::access::AuditOutcome;
 use quorate_model::{OperatorRole, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Executor {
                 .hint("SHOW OPERATIONS shows what is still running."))
         });
         if let Some(entry) = entry {
-            entry.end(if is_denied { OrderOutcome::Denied } else { audit::outcome(&result) }).await;
+            entry.end(if is_denied { AuditOutcome::Denied } else { audit::outcome(&result) }).await;
         }
         result
     }

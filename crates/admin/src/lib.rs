@@ -4,7 +4,6 @@
 //! [`statements`]. Changes are proposals to the partition map, so the port behaves the same on every node. A
 //! tenant's password is only used to derive a verifier and is never stored.
 
-pub mod attendance;
 mod audit;
 pub mod auth;
 mod checks;
@@ -13,19 +12,20 @@ pub mod execute;
 pub mod fleet;
 mod identity;
 pub mod inspection;
+pub mod isolation;
 pub mod language;
 pub mod parser;
 pub mod permission;
 mod plan_outcome;
 pub mod port;
+mod problems;
+pub mod reachability;
 pub mod removal;
 pub mod restart;
 pub mod result;
 pub mod statement;
 pub mod statements;
 pub mod timestamp;
-mod unwell;
-pub mod walls;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;

@@ -17,23 +17,23 @@ pub async fn check_removal(
     node: NodeId,
     layout: &Layout<'_>,
 ) -> Result<Vec<String>, SqlError> {
-    let (attendance, reports, signers) =
-        tokio::join!(context.attendance(), context.reports_by_node(), context.signers());
+    let (reachability, reports, signers) =
+        tokio::join!(context.reachability(), context.reports_by_node(), context.signers());
     let name = map.name_of(node);
     let refused = |why: String, hint: &str| {
         Err(SqlError::wrong_state(format!("{name} cannot be removed: {why}")).hint(hint))
     };
-    let runs = attendance.answering.contains(&node);
+    let runs = reachability.answering.contains(&node);
     check_copies(map, node, &reports)?;
     let stays = |other: &&NodeId| **other != node && !map.is_leaving(**other);
-    let voters: BTreeSet<NodeId> = attendance.voters.iter().filter(stays).copied().collect();
-    let missing = &voters - &attendance.answering;
+    let voters: BTreeSet<NodeId> = reachability.voters.iter().filter(stays).copied().collect();
+    let missing = &voters - &reachability.answering;
     let has_successor =
-        attendance.answering.iter().filter(stays).any(|other| !attendance.voters.contains(other));
+        reachability.answering.iter().filter(stays).any(|other| !reachability.voters.contains(other));
     if !missing.is_empty() && 2 * missing.len() >= voters.len() + usize::from(has_successor) {
         let why = format!(
             "without it the partition map has no majority, because {} is down",
-            attendance.names(&missing)
+            reachability.names(&missing)
         );
         return refused(why, "Start or remove that node first.");
     }
@@ -71,7 +71,7 @@ pub async fn check_replacement(
     map: &PartitionMap,
     node: NodeId,
 ) -> Result<(), SqlError> {
-    if context.attendance().await.answering.contains(&node) {
+    if context.reachability().await.answering.contains(&node) {
         let name = map.name_of(node);
         return Err(SqlError::wrong_state(format!("{name} is running, so it is not replaced")).hint(
             format!("stop it first, or join under another name and then run \"quorate remove {name}\""),

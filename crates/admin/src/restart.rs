@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+// Their names in release 0.8.
+pub use RestartRequest as RestartOrder;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestartOrder {
+pub enum RestartRequest {
     Report,
     /// Also runs the installed programs, to learn their versions.
     Inspect,

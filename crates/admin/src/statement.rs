@@ -76,7 +76,7 @@ impl StatementContext {
 
     /// Who is missing, as the end of a sentence.
     async fn shortfall(&self) -> String {
-        self.context.attendance().await.shortfall().map(|text| format!(": {text}")).unwrap_or_default()
+        self.context.reachability().await.shortfall().map(|text| format!(": {text}")).unwrap_or_default()
     }
 
     async fn explain(&self, error: MapError) -> SqlError {

@@ -1,7 +1,7 @@
 //! The leader deletes the archives that were purged, and those whose time is over.
 
 use crate::context::{BackupNode, StoreLane};
-use crate::figures;
+use crate::metrics;
 use crate::summary::span;
 use quorate_clock::unix_ms;
 use quorate_model::BackupCommand;
@@ -38,7 +38,7 @@ pub async fn run(node: Arc<BackupNode>) {
             let Entry::Vacant(untried) = tried.entry((record.id, record.is_deleting())) else { continue };
             untried.insert(Instant::now());
             if let Err(error) = clean(&node, record).await {
-                figures::count_failure("cleanup");
+                metrics::count_failure("cleanup");
                 tracing::warn!(folder = record.place.folder, error, "an archive is not deleted yet");
             }
         }

@@ -1,6 +1,6 @@
 //! What the parts of this crate share.
 
-use crate::duty::DutyRoster;
+use crate::assignment::Assignments;
 use parking_lot::Mutex;
 use quorate_archive::archive::Archive;
 use quorate_archive::error::ArchiveResult;
@@ -41,7 +41,7 @@ pub struct BackupParts {
 /// A replica of an archived database on this node.
 pub struct KeptReplica {
     pub instance: Instance,
-    pub roster: Mutex<DutyRoster>,
+    pub roster: Mutex<Assignments>,
     /// Makes a standby ask its primary at once.
     pub wake: Notify,
 }

@@ -1,22 +1,22 @@
 //! Backs up a node's databases, and restores them. See docs/internals/archive.md.
 //!
 //! ```text
-//! standby: shipper -> store          primary: duty roster          leader: cleanup
-//!             \-> chores (base, proof, survey)
+//! standby: shipper -> store          primary: assignments          leader: cleanup
+//!             \-> jobs (base, proof, survey)
 //! ```
 //!
-//! Each replica of an archived database has a [`keeper`]. The standbys ask the primary's node how far a quorum has the
+//! Each replica of an archived database has a [`reconciler`]. The standbys ask the primary's node how far a quorum has the
 //! log and whose turn it is. That only saves work: two that do the same harm nothing, so it is kept in memory.
 
-mod chores;
+mod assignment;
 mod cleanup;
 mod context;
 mod description;
-mod duty;
-mod figures;
-mod keeper;
+mod jobs;
+mod metrics;
 mod opening;
 mod primary;
+mod reconciler;
 mod requests;
 pub mod restore_plan;
 mod restoring;
@@ -26,9 +26,9 @@ mod shipper;
 mod sources;
 mod summary;
 
+pub use assignment::ArchiveStatus;
 pub use context::BackupParts;
 pub use description::DatabaseDescription;
-pub use duty::ArchiveStatus;
 pub use requests::Backups;
 pub use schedule::USUAL_REPLAY_RATE;
 pub use sources::{ArchiveSource, FoundRestore, SourceBranch, SourceError};
@@ -42,10 +42,10 @@ use tokio_util::sync::CancellationToken;
 /// Works until `stop`.
 pub fn start(parts: BackupParts, stop: &CancellationToken) -> std::io::Result<Backups> {
     let node = Arc::new(BackupNode::new(parts, stop.clone())?);
-    figures::describe();
+    metrics::describe();
     node.parts.peers.register(Service::Backups, Arc::new(service::BackupService(node.clone())));
     node.parts.agent.restore_by(Arc::new(restoring::NodeRestorer(node.clone())));
-    node.urgent.spawn(stop.clone().run_until_cancelled_owned(keeper::supervise(node.clone())));
+    node.urgent.spawn(stop.clone().run_until_cancelled_owned(reconciler::supervise(node.clone())));
     node.patient.spawn(stop.clone().run_until_cancelled_owned(cleanup::run(node.clone())));
     Ok(Backups(node))
 }

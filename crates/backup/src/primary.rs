@@ -1,8 +1,8 @@
 //! The part of a primary's node. It stores nothing itself, and no commit waits for it.
 
+use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
 use crate::context::{BackupNode, KeptReplica};
-use crate::duty::{ArchiveMark, ArchiveStatus, BranchKey};
-use crate::requests::{BackupRequest, DutyAnswer, DutyQuestion, FLUSH_LIMIT, QUICK};
+use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, FLUSH_LIMIT, QUICK};
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveNote;
 use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap, Phase};
@@ -29,7 +29,7 @@ fn quorum_end(node: &BackupNode, database: &Database) -> Option<Lsn> {
     end.filter(|_| is_settled(database) && !database.is_read_only())
 }
 
-pub async fn answer(node: &BackupNode, question: DutyQuestion) -> Result<DutyAnswer, String> {
+pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<AssignmentAnswer, String> {
     let (map, id, agent) = (node.map(), question.branch.0.database, &node.parts.agent);
     let database = map.databases.get(&id).filter(|database| database.epoch.term() == question.term);
     let database =
@@ -48,7 +48,7 @@ pub async fn answer(node: &BackupNode, question: DutyQuestion) -> Result<DutyAns
         roster.observe(quorum_end, now_ms);
         let has_duty = roster.assign(question.replica, follows, map.archive_policy(database).rpo_ms, now_ms);
         let has_chore = roster.assign_chore(question.replica, question.doing, follows, now_ms);
-        let answer = DutyAnswer { quorum_end, mark: roster.mark, has_duty, has_chore, sample: None };
+        let answer = AssignmentAnswer { quorum_end, mark: roster.mark, has_duty, has_chore, sample: None };
         (answer, has_duty && !question.has_sample && roster.wants_proof_of_time(now_ms))
     };
     // A primary that was deposed meanwhile would not know the commits of its successor.

@@ -1,7 +1,7 @@
 //! What nodes ask each other about archives, and the handle by which statements do.
 
+use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
 use crate::context::{BackupNode, shortened};
-use crate::duty::{ArchiveMark, ArchiveStatus, BranchKey};
 use quorate_archive::error::ArchiveError;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
 use quorate_transport::{Service, decode, encode};
@@ -21,8 +21,8 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(130);
 /// Each is answered by a `Result` with the named type, or a text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum BackupRequest {
-    /// From a standby to its primary: [`DutyAnswer`].
-    Duty(DutyQuestion),
+    /// From a standby to its primary: [`AssignmentAnswer`].
+    Assignment(AssignmentQuestion),
     /// After a round, with the time that it has proved. Nothing.
     Report { branch: BranchKey, outcome: Result<ArchiveMark, String>, proved_ms: Option<u64> },
     /// To a standby: ask now. Nothing.
@@ -40,19 +40,19 @@ pub enum BackupRequest {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct DutyQuestion {
+pub struct AssignmentQuestion {
     pub branch: BranchKey,
     pub term: Epoch,
     pub replica: ReplicaId,
     pub mark: Option<ArchiveMark>,
-    /// The chore that it runs, or offers to begin.
+    /// The job that it runs, or offers to begin.
     pub doing: Option<String>,
-    /// It has a [`DutyAnswer::sample`] that it has not used yet.
+    /// It has a [`AssignmentAnswer::sample`] that it has not used yet.
     pub has_sample: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct DutyAnswer {
+pub struct AssignmentAnswer {
     /// Every later primary of the branch has the whole records before it.
     pub quorum_end: Lsn,
     pub mark: Option<ArchiveMark>,
@@ -177,7 +177,7 @@ mod tests {
     fn recorded_messages() {
         quorate_recorded::records!("backup-service")
             .postcard::<BackupRequest>("request")
-            .postcard::<Result<DutyAnswer, String>>("answer to Duty")
+            .postcard::<Result<AssignmentAnswer, String>>("answer to Duty")
             .postcard::<Result<u64, String>>("answer to Flush")
             .postcard::<Result<Lsn, String>>("answer to Point")
             .postcard::<Result<Vec<(DatabaseId, ArchiveStatus)>, String>>("answer to Statuses")

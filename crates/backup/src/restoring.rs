@@ -9,7 +9,7 @@ use quorate_archive::planner::{RestoreTarget, plan};
 use quorate_archive::restore::{Restore, RestoreProgress};
 use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
-use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, ErrandKind, RestoreOrder};
+use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, RequestedJobKind, RestoreSpec};
 use quorate_model::disk::{Size, replica_disk};
 use quorate_model::{BackupCommand, DatabaseId, Lsn, ReplicaId};
 use quorate_reconfig_agent::agent::Restorer;
@@ -69,7 +69,7 @@ impl Restorer for NodeRestorer {
         &self,
         database: DatabaseId,
         primary: ReplicaId,
-        order: RestoreOrder,
+        order: RestoreSpec,
     ) -> Arc<dyn ArchivedCopy> {
         let progress = Arc::new(Mutex::new("reading the archive".to_owned()));
         let state = CopyState::new(self.0.clone(), order.source, order.branch, Some(order.end), progress);
@@ -163,7 +163,7 @@ impl CopyState {
             record.life == ArchiveLife::Written && record.place.folder == self.place.folder
         };
         if let Some(id) = map.backups.all().find(is_source).map(|record| record.id) {
-            let _ = self.node.propose(BackupCommand::Ask(id, ErrandKind::Proof), None).await;
+            let _ = self.node.propose(BackupCommand::Ask(id, RequestedJobKind::Proof), None).await;
         }
     }
 

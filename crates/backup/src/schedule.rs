@@ -1,7 +1,7 @@
 //! When a base backup or a proof is due, by what the map says. Pure.
 
 use quorate_model::backups::settings::ArchivePolicy;
-use quorate_model::backups::{ArchiveRecord, ErrandKind};
+use quorate_model::backups::{ArchiveRecord, RequestedJobKind};
 use quorate_model::{Database, Lsn};
 
 /// Bytes of log a second, until a proof has measured the database's own.
@@ -17,39 +17,39 @@ pub fn is_base_damaged(record: &ArchiveRecord) -> bool {
     record.proof.as_ref().is_some_and(|proof| proof.failure.is_some() && Some(proof.base) == base)
 }
 
-pub fn is_asked_for(record: &ArchiveRecord, kind: ErrandKind) -> bool {
-    record.errand(kind).asked > record.errand(kind).answered
+pub fn is_asked_for(record: &ArchiveRecord, kind: RequestedJobKind) -> bool {
+    record.requested(kind).asked > record.requested(kind).answered
 }
 
 /// `end` is how far the log is archived.
 pub fn is_due(
-    kind: ErrandKind,
+    kind: RequestedJobKind,
     (database, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
     end: Lsn,
     now_ms: u64,
 ) -> bool {
     let Some(base) = record.contents_of(database).and_then(|contents| contents.base) else {
-        return kind == ErrandKind::Base;
+        return kind == RequestedJobKind::Base;
     };
     let has_passed = |since_ms: u64, ms: u64| now_ms.saturating_sub(since_ms) >= ms;
     let by_itself = match (kind, &record.proof, policy.proof_every_ms) {
-        (ErrandKind::Base, proof, _) => {
+        (RequestedJobKind::Base, proof, _) => {
             let rate = proof.as_ref().and_then(|proof| proof.replay_rate).unwrap_or(USUAL_REPLAY_RATE);
             is_base_damaged(record)
                 || record.base_errand.error.is_some()
                 || end.since(base.end) > rate.saturating_mul(policy.max_replay_ms) / 1_000
                 || has_passed(base.finished_ms, BASE_AT_LEAST_EVERY_MS.min(policy.keep_ms / 2))
         }
-        (ErrandKind::Proof, _, None) => false,
+        (RequestedJobKind::Proof, _, None) => false,
         // The base may be replaced more often than that, so the age is the archive's.
-        (ErrandKind::Proof, None, Some(every_ms)) => {
+        (RequestedJobKind::Proof, None, Some(every_ms)) => {
             let from_ms = record.contents.as_ref().and_then(|contents| contents.from_ms);
             from_ms.is_some_and(|from_ms| has_passed(from_ms, every_ms.min(FIRST_PROOF_AFTER_MS)))
         }
-        (ErrandKind::Proof, Some(proof), Some(every_ms)) if proof.failure.is_some() => {
+        (RequestedJobKind::Proof, Some(proof), Some(every_ms)) if proof.failure.is_some() => {
             !is_base_damaged(record) && has_passed(proof.at_ms, every_ms.min(FIRST_PROOF_AFTER_MS))
         }
-        (ErrandKind::Proof, Some(proof), Some(every_ms)) => has_passed(proof.at_ms, every_ms),
+        (RequestedJobKind::Proof, Some(proof), Some(every_ms)) => has_passed(proof.at_ms, every_ms),
     };
     by_itself || is_asked_for(record, kind)
 }
@@ -83,7 +83,8 @@ mod tests {
         let (database, mut record) = (&map.databases[&id], map.backups.written(id).unwrap().clone());
         let due = |record: &ArchiveRecord, end: u64, now_ms| {
             let about = (database, record, &map.archive_policy(database));
-            [ErrandKind::Base, ErrandKind::Proof].map(|kind| is_due(kind, about, Lsn(end), now_ms))
+            [RequestedJobKind::Base, RequestedJobKind::Proof]
+                .map(|kind| is_due(kind, about, Lsn(end), now_ms))
         };
         let based = |finished_ms, data_loss| {
             let base = Some(BaseNote { finished_ms, end: Lsn(0) });

@@ -22,7 +22,7 @@ impl Handler for BackupService {
     async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         let (node, done) = (&self.0, Ok::<(), String>(()));
         Ok(match decode(&body)? {
-            BackupRequest::Duty(question) => encode(&primary::answer(node, question).await),
+            BackupRequest::Assignment(question) => encode(&primary::answer(node, question).await),
             BackupRequest::Report { branch, outcome, proved_ms } => {
                 primary::take_report(node, branch, outcome, proved_ms);
                 encode(&done)

@@ -1,12 +1,12 @@
-//! A standby's part: it asks its primary's node, and sends the log to the store when it has the duty.
+//! A standby's part: it asks its primary's node, and sends the log to the store when it has the assignment.
 
-use crate::chores::{Chores, SurveyReason};
+use crate::assignment::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
 use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
-use crate::duty::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
+use crate::jobs::{Jobs, SurveyReason};
 use crate::opening::ArchiveLabel;
 use crate::primary::is_settled;
-use crate::requests::{BackupRequest, DutyAnswer, DutyQuestion, QUICK};
-use crate::{figures, summary};
+use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, QUICK};
+use crate::{metrics, summary};
 use chrono::TimeDelta;
 use quorate_archive::archive::branch_name;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
@@ -48,18 +48,18 @@ struct BranchState {
     asked: Option<Instant>,
     /// The last gap that this standby has tried to fill.
     tried_gap: Option<Lsn>,
-    /// The next round lists the store, and is made with or without the duty.
+    /// The next round lists the store, and is made with or without the assignment.
     must_recheck: bool,
     /// Such rounds go on until one has caught up, and then this survey follows.
     filling: Option<SurveyReason>,
     timeline: Option<Timeline>,
     has_failed: bool,
-    chores: Chores,
+    jobs: Jobs,
 }
 
 impl BranchState {
     fn new(key: BranchKey) -> BranchState {
-        let (archiver, own_end, label, settled, sample, asked, tried_gap, chores) = Default::default();
+        let (archiver, own_end, label, settled, sample, asked, tried_gap, jobs) = Default::default();
         let [has_duty, must_recheck, has_failed] = [false; 3];
         BranchState {
             key,
@@ -75,7 +75,7 @@ impl BranchState {
             filling: None,
             timeline: None,
             has_failed,
-            chores,
+            jobs,
         }
     }
 
@@ -137,25 +137,25 @@ impl Shipper {
         };
         state.enter(kept, database);
         let (policy, mark) = (map.archive_policy(database), kept.roster.lock().follow(key).mark);
-        state.must_recheck |= state.chores.collect().await;
+        state.must_recheck |= state.jobs.collect().await;
         let offer = mark
-            .and_then(|mark| state.chores.offer(node, (database, record, &policy), mark.end, state.has_duty));
+            .and_then(|mark| state.jobs.offer(node, (database, record, &policy), mark.end, state.has_duty));
         let is_over = |ms| state.asked.is_none_or(|at| at.elapsed() + SOON > Duration::from_millis(ms));
         let has_work =
             mark.is_none_or(|mark| mark.end < flushed) && is_over(policy.rpo_ms) || state.sample.is_some();
         let label = ArchiveLabel::of(map, record);
         let is_relabelled = state.has_duty && state.label.as_ref() != Some(&label);
         let is_busy =
-            offer.is_some() || state.chores.has_news() || state.works_without_duty() || state.has_failed;
+            offer.is_some() || state.jobs.has_news() || state.works_without_duty() || state.has_failed;
         if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS)) {
             return TICK;
         }
-        let doing = state.chores.doing().or(offer.as_ref().map(|offer| offer.name().to_owned()));
+        let doing = state.jobs.doing().or(offer.as_ref().map(|offer| offer.name().to_owned()));
         let Ok(answer) = state.ask(node, kept, database, doing).await else { return 3 * SOON };
         let end = flushed.min(answer.quorum_end);
         state.settled.send_modify(|settled| *settled = end.max(*settled));
         if let Some(offer) = offer.filter(|_| answer.has_chore) {
-            state.chores.begin(offer, (node, kept), record, key.1, state.settled.subscribe());
+            state.jobs.begin(offer, (node, kept), record, key.1, state.settled.subscribe());
         }
         if answer.mark.is_some_and(|mark| mark.gap > state.tried_gap) {
             state.must_recheck = true;
@@ -172,13 +172,13 @@ impl Shipper {
     pub async fn finish(&mut self) {
         let (map, id) = (self.node.map(), self.kept.instance.database());
         if let Some(state) = &mut self.state {
-            state.chores = Chores::default();
+            state.jobs = Jobs::default();
         }
         let Some(dropped) = map.tenants.dropped.get(&id) else {
             let _ = timeout(HANDOVER_LIMIT, self.hand_over(&map)).await;
             return;
         };
-        // After an undrop the replica needs a new keeper at once, however long the store takes.
+        // After an undrop the replica needs a new reconciler at once, however long the store takes.
         let mut watch = self.node.parts.map.watch();
         let is_back = |map: &Arc<PartitionMap>| match map.tenants.dropped.get(&id) {
             Some(now) => now.number != dropped.number,
@@ -257,16 +257,17 @@ impl BranchState {
         kept: &KeptReplica,
         database: &Database,
         doing: Option<String>,
-    ) -> Result<DutyAnswer, String> {
+    ) -> Result<AssignmentAnswer, String> {
         let (branch, term, replica) = (self.key, database.epoch.term(), kept.instance.replica());
         let (mark, has_sample) = (kept.roster.lock().follow(branch).mark, self.sample.is_some());
         let (question, began) =
-            (DutyQuestion { branch, term, replica, mark, doing, has_sample }, Instant::now());
-        let answer: DutyAnswer = node.ask_primary(database.id, &BackupRequest::Duty(question), QUICK).await?;
+            (AssignmentQuestion { branch, term, replica, mark, doing, has_sample }, Instant::now());
+        let answer: AssignmentAnswer =
+            node.ask_primary(database.id, &BackupRequest::Assignment(question), QUICK).await?;
         answer.mark.into_iter().for_each(|mark| kept.roster.lock().follow(branch).learn(mark, unix_ms()));
         (self.asked, self.has_duty, self.sample) =
             (Some(began), answer.has_duty, self.sample.or(answer.sample));
-        self.chores.mark_told();
+        self.jobs.mark_told();
         Ok(answer)
     }
 
@@ -283,14 +284,14 @@ impl BranchState {
         let proved_ms = sample.filter(|_| result.is_ok() && self.sample.is_none()).map(|(at_ms, _)| at_ms);
         match (&result, std::mem::replace(&mut self.has_failed, result.is_err())) {
             (Err(error), had_failed) => {
-                figures::count_failure("log");
+                metrics::count_failure("log");
                 self.sample = None;
                 if !had_failed {
                     tracing::warn!(database = %record.id.database, %error, "the log is not archived; trying again");
                 }
             }
             // A store that has failed may have lost something too.
-            (Ok(_), true) => self.chores.want_survey(SurveyReason::Doubt),
+            (Ok(_), true) => self.jobs.want_survey(SurveyReason::Doubt),
             (Ok(_), false) => {}
         }
         let here = || node.map().name_of(node.parts.peers.me());
@@ -356,7 +357,7 @@ impl BranchState {
         }
         self.must_recheck = false;
         if let Some(reason) = self.filling.take_if(|_| done.is_caught_up) {
-            self.chores.want_survey(reason);
+            self.jobs.want_survey(reason);
         }
         self.sample.take_if(|_| done.is_caught_up && sample.is_some());
         let end = if done.is_caught_up { end } else { done.keep_from };

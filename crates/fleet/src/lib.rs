@@ -7,13 +7,13 @@ mod balance;
 mod dispatch;
 mod drain;
 mod explain;
-mod keeper;
 mod layout;
 mod mend;
 mod new_database;
 mod observations;
 mod placement;
 mod planner;
+mod reconciler;
 mod rules;
 mod settings;
 #[cfg(test)]
@@ -21,12 +21,15 @@ mod tests;
 
 pub use dispatch::{StepProgress, next_commands};
 pub use explain::{NodeBalance, RuleVerdict, StepDescription};
-pub use keeper::FleetKeeper;
 pub use layout::Layout;
 pub use layout::load::Measure;
 pub use new_database::{DISK_HINT, Placement};
 pub use observations::{CopyCondition, DatabaseObservation, NodeObservation, Observations, follows};
 pub use placement::{NewDatabase, PlacementError, SpecialNeeds};
 pub use planner::{PlanScope, plan};
+pub use reconciler::FleetReconciler;
 pub use rules::{Objection, Strictness};
 pub use settings::{FleetSettings, RESERVED_DISK_FACT};
+
+// Their names in release 0.8.
+pub use FleetReconciler as FleetKeeper;

@@ -2,14 +2,14 @@
 //! [`quorate_throttle`].
 //!
 //! A [`watcher`] for each replica writes its use on the [`board`] and enforces the limits that concern it alone. The
-//! [`judge`] runs the cycles of the whole machine over the board. Its verdicts on secondaries go to their primaries'
+//! [`cycle`] evaluates the whole machine from the board. Its verdicts on secondaries go to their primaries'
 //! nodes by the [`exchange`].
 
 mod board;
+mod cycle;
 pub mod exchange;
 mod files;
 mod incidents;
-mod judge;
 pub mod machine;
 mod records;
 mod relief;
@@ -21,7 +21,7 @@ pub use records::Condition;
 pub use shares::clean_up;
 
 use board::Board;
-use judge::Judge;
+use cycle::Cycle;
 use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_config::ThrottleConfig;
@@ -87,7 +87,7 @@ struct Governor {
 impl Governor {
     async fn run(mut self) {
         let sensors = Sensors::new(self.parts.replicas_dir.clone(), Arc::clone(&self.board));
-        let mut judge = Judge::new(&self.parts.config, &self.parts.limits);
+        let mut cycle = Cycle::new(&self.parts.config, &self.parts.limits);
         let mut sender = exchange::VerdictSender::new(Arc::clone(&self.parts.peers));
         let (mut map, began) = (self.parts.map.watch(), Instant::now());
         let mut next = began;
@@ -107,7 +107,7 @@ impl Governor {
             self.follow(&now);
             let readings = sensors.read().await;
             let judged = self.judged();
-            let ruling = judge.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
+            let ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
             next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
             self.board.post(ruling);
             sender.send(&now, &self.board);

@@ -1,4 +1,4 @@
-//! The values that pass between the watchers, the board and the judge.
+//! The values that pass between the watchers, the board and the cycle.
 
 use quorate_model::{DatabaseId, Objective, ReplicaId, ServerId};
 use quorate_throttle::{Level, Resource, Verdict};

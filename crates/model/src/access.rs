@@ -5,9 +5,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
+// Their names in release 0.8.
+pub use {AccessState as AccessBook, AuditOutcome as OrderOutcome, AuditRecord as OrderRecord};
+
 pub const MAX_OPERATORS: usize = 256;
 /// Orders that are kept, beside the events.
-pub const MAX_ORDERS: usize = 512;
+pub const MAX_AUDIT_RECORDS: usize = 512;
 /// Those among them that anybody may give, so that a viewer cannot push the others out.
 pub const MAX_MINOR_ORDERS: usize = 64;
 /// The cluster setting, and the node fact from a node's file, that hold the name of a [`TlsRule`].
@@ -15,10 +18,10 @@ pub const TLS_SETTING: &str = "tls";
 
 /// Empty until all nodes run release 0.7.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessBook {
+pub struct AccessState {
     pub operators: BTreeMap<String, Operator>,
     /// Newest last.
-    pub orders: VecDeque<OrderRecord>,
+    pub orders: VecDeque<AuditRecord>,
     pub tls: BTreeMap<ServerId, TlsRule>,
     /// The databases whose admin login has another password than their server's.
     pub passwords: BTreeMap<DatabaseId, FormerPassword>,
@@ -61,7 +64,7 @@ impl OperatorRole {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OrderRecord {
+pub struct AuditRecord {
     /// From the events' counter.
     pub id: u64,
     /// When it was given, by the clock of `node`.
@@ -74,13 +77,13 @@ pub struct OrderRecord {
     pub client: String,
     /// Without secrets.
     pub statement: String,
-    pub outcome: OrderOutcome,
+    pub outcome: AuditOutcome,
     /// It was denied, or changes only the password of who gave it.
     pub is_minor: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OrderOutcome {
+pub enum AuditOutcome {
     Done,
     Began(OperationId),
     /// The SQLSTATE and the message.
@@ -91,7 +94,7 @@ pub enum OrderOutcome {
     Interrupted,
 }
 
-impl fmt::Display for OrderOutcome {
+impl fmt::Display for AuditOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("done"),
@@ -154,7 +157,7 @@ pub enum AccessCommand {
         verifier: Option<Verifier>,
     },
     DropOperator(String),
-    RecordOrder(OrderRecord),
+    RecordOrder(AuditRecord),
     /// `None` returns to the cluster's rule.
     SetServerTls {
         server: String,

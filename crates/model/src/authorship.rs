@@ -40,8 +40,8 @@ mod tests {
         let register = wrapped(Command::RegisterNode(NodeRecord::sample(me)));
         assert!(register.objection_to(me, false).is_none() && register.objection_to(other, true).is_some());
         let [operator, client, statement] = Default::default();
-        let outcome = crate::access::OrderOutcome::Done;
-        let order = crate::access::OrderRecord {
+        let outcome = crate::access::AuditOutcome::Done;
+        let order = crate::access::AuditRecord {
             id: 0,
             at_ms: 0,
             took_ms: 0,

@@ -1,11 +1,11 @@
 //! The partition map: the replicated record of nodes, servers, databases, operations and events. Only
 //! [`PartitionMap::apply`] changes it.
 
-use crate::access::AccessBook;
+use crate::access::AccessState;
 use crate::availability::Availability;
-use crate::backups::BackupBook;
+use crate::backups::BackupState;
 use crate::shared::{ChunkedMap, CopyOnWrite};
-use crate::tenants::TenantBook;
+use crate::tenants::TenantState;
 use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
     Objectives, Operation, OperationId, Roster, Server, ServerId,
@@ -56,9 +56,9 @@ pub struct PartitionMap {
     pub objectives: Objectives,
     pub fleet: Fleet,
     pub availability: Availability,
-    pub access: CopyOnWrite<AccessBook>,
-    pub tenants: TenantBook,
-    pub backups: BackupBook,
+    pub access: CopyOnWrite<AccessState>,
+    pub tenants: TenantState,
+    pub backups: BackupState,
 }
 
 impl PartitionMap {

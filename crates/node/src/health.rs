@@ -7,7 +7,7 @@
 //! A full or failing disk is only a warning: its replicas are replaced elsewhere or wait for space.
 
 use crate::admin::AdminContext;
-use crate::attendance::Attendance;
+use crate::reachability::Reachability;
 use quorate_model::{DiskContent, DiskReport, DiskState};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -82,9 +82,9 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     disks.chain(map).collect()
 }
 
-fn decide_readiness(unconfirmed: Duration, attendance: &Attendance) -> Readiness {
-    if unconfirmed >= CUT_OFF_AFTER && 2 * attendance.answering.len() <= attendance.nodes.len() {
-        return Readiness::CutOff(attendance.shortfall());
+fn decide_readiness(unconfirmed: Duration, reachability: &Reachability) -> Readiness {
+    if unconfirmed >= CUT_OFF_AFTER && 2 * reachability.answering.len() <= reachability.nodes.len() {
+        return Readiness::CutOff(reachability.shortfall());
     }
     Readiness::Serving
 }
@@ -93,7 +93,7 @@ fn decide_readiness(unconfirmed: Duration, attendance: &Attendance) -> Readiness
 pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        publish(readiness, Readiness::Starting(context.attendance().await.shortfall()));
+        publish(readiness, Readiness::Starting(context.reachability().await.shortfall()));
     }
 }
 
@@ -115,9 +115,9 @@ pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readin
         metrics::gauge!(MAP_CONFIRMED).set(unconfirmed.as_secs_f64());
         let leads = confirmed == asked && context.raft_role(context.node()) == "leader";
         metrics::gauge!(MAP_LEADER).set(u32::from(leads));
-        let attendance =
-            if unconfirmed < CUT_OFF_AFTER { Attendance::default() } else { context.attendance().await };
-        let now = match decide_readiness(unconfirmed, &attendance) {
+        let reachability =
+            if unconfirmed < CUT_OFF_AFTER { Reachability::default() } else { context.reachability().await };
+        let now = match decide_readiness(unconfirmed, &reachability) {
             Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
             now => now,
         };
@@ -144,9 +144,12 @@ mod tests {
 
     fn of(unconfirmed: u64, answering: u64) -> Readiness {
         let nodes = (1..=4).map(NodeId).map(|node| (node, node.to_string())).collect();
-        let attendance =
-            Attendance { nodes, answering: (1..=answering).map(NodeId).collect(), ..Attendance::default() };
-        decide_readiness(Duration::from_secs(unconfirmed), &attendance)
+        let reachability = Reachability {
+            nodes,
+            answering: (1..=answering).map(NodeId).collect(),
+            ..Reachability::default()
+        };
+        decide_readiness(Duration::from_secs(unconfirmed), &reachability)
     }
 
     #[test]

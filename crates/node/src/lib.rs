@@ -18,8 +18,10 @@ mod service_manager;
 pub mod telemetry;
 
 pub use quorate_admin as admin;
-use quorate_admin::walls;
-pub use quorate_admin::{attendance, inspection};
+use quorate_admin::isolation;
+/// Its name in release 0.8.
+pub use quorate_admin::reachability as attendance;
+pub use quorate_admin::{inspection, reachability};
 pub use quorate_config as config;
 pub use quorate_config::{address, token};
 pub use quorate_governor as governor;

@@ -3,12 +3,12 @@
 use crate::context::Tenancy;
 use crate::creation::Creation;
 use crate::errors::Outcome;
-use crate::orders::OrderRun;
 use crate::requests::{PATIENCE, TenancyRequest};
+use crate::statements::StatementRun;
 use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{DatabaseId, ServerId, SqlError};
 use quorate_proxy::route::Target;
-use quorate_proxy::sql::server::{DatabaseOrder, OrderSyntaxError};
+use quorate_proxy::sql::server::{DatabaseStatement, StatementSyntaxError};
 use quorate_proxy::{ServerAgent, ServerAnswer};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -41,11 +41,11 @@ fn begin(
     tenancy: &Tenancy,
     server: ServerId,
     by: Option<(String, DatabaseId)>,
-) -> Result<OrderRun<'_>, SqlError> {
+) -> Result<StatementRun<'_>, SqlError> {
     let server = tenancy.map().servers.get(&server).cloned();
     let server = server.ok_or_else(|| SqlError::unknown_database("the logical server has been dropped"))?;
     let (user, database) = by.unzip();
-    Ok(OrderRun {
+    Ok(StatementRun {
         tenancy,
         user: user.unwrap_or(server.admin.clone()),
         server,
@@ -68,7 +68,7 @@ impl ServerAgent for TenancyAgent {
 
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer {
         let working = self.run(|tenancy| async move {
-            let order = DatabaseOrder::parse(&order).map_err(|OrderSyntaxError(at)| {
+            let order = DatabaseStatement::parse(&order).map_err(|StatementSyntaxError(at)| {
                 let at = at.map_or("at end of input".to_owned(), |token| format!("at or near \"{token}\""));
                 SqlError::syntax(format!("syntax error {at}"))
             });
@@ -132,7 +132,7 @@ async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Ou
         match answer {
             Ok(other) => outcome
                 .warnings
-                .extend(other.warnings.into_iter().map(|told| told.detail(format!("In database {name}.")))),
+                .extend(other.warnings.into_iter().map(|error| error.detail(format!("In database {name}.")))),
             Err(error) if error.code == SqlError::UNKNOWN_DATABASE => {}
             Err(error) => outcome.warnings.push(later(&format!("database \"{name}\""), error)),
         }

@@ -26,19 +26,19 @@ pub struct TenancyParts {
 pub struct Tenancy {
     pub parts: TenancyParts,
     /// Of the primaries here. Whoever changes a database holds its lock.
-    pub looks: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<LookState>>>>,
+    pub syncs: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<SyncState>>>>,
 }
 
 #[derive(Default)]
-pub struct LookState {
-    /// Of the last look that succeeded.
+pub struct SyncState {
+    /// Of the last sync that succeeded.
     pub seen: Option<(Signature, Instant)>,
     pub inside_at: Option<Instant>,
-    /// A drop that a look took back before its session asked.
+    /// A drop that a sync took back before its session asked.
     pub refusal: Option<(SqlError, Instant)>,
 }
 
-/// What the map says of a database. A change calls for a look.
+/// What the map says of a database. A change calls for a sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signature {
     pub term: Epoch,
@@ -65,7 +65,7 @@ pub fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&
 
 impl Tenancy {
     pub fn new(parts: TenancyParts) -> Tenancy {
-        Tenancy { parts, looks: Mutex::default() }
+        Tenancy { parts, syncs: Mutex::default() }
     }
 
     pub fn map(&self) -> Arc<PartitionMap> {
@@ -84,7 +84,7 @@ impl Tenancy {
         Ok(applied)
     }
 
-    pub fn look_state(&self, database: DatabaseId) -> Arc<tokio::sync::Mutex<LookState>> {
-        self.looks.lock().entry(database).or_default().clone()
+    pub fn sync_state(&self, database: DatabaseId) -> Arc<tokio::sync::Mutex<SyncState>> {
+        self.syncs.lock().entry(database).or_default().clone()
     }
 }

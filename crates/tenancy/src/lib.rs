@@ -2,27 +2,27 @@
 //!
 //! ```text
 //! session -> agent (entry node) -> map
-//!                   \-> requests -> look (a primary's node) -> instance
+//!                   \-> requests -> sync (a primary's node) -> instance
 //! ```
 //!
-//! The node of each primary *looks* at its database: it takes changed roles to the map and the map's roles to the
-//! database, and records what the database needs of a node. Looks come by themselves, so nothing depends on the session
+//! The node of each primary *syncs* its database: it takes changed roles to the map and the map's roles to the
+//! database, and records what the database needs of a node. Syncs come by themselves, so nothing depends on the session
 //! that asked for one and waits for it.
 
 mod agent;
 mod context;
 mod creation;
-mod equipment;
 mod errors;
-mod keeper;
+mod helper_functions;
 mod listing;
-mod look;
-mod orders;
 mod passwords;
 pub mod purge;
+mod reconciler;
 mod requests;
 mod roles;
 mod service;
+mod statements;
+mod sync;
 
 pub use context::TenancyParts;
 pub use quorate_model::SqlError as Told;
@@ -40,5 +40,5 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) {
     let runtime = tokio::runtime::Handle::current();
     parts.sessions.set_server_agent(Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime }));
     tokio::spawn(stop.clone().run_until_cancelled_owned(passwords::run(tenancy.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(keeper::run(tenancy)));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(reconciler::run(tenancy)));
 }

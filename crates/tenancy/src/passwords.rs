@@ -23,8 +23,8 @@ const AT_ONCE: usize = 8;
 pub async fn run(tenancy: Arc<Tenancy>) {
     let (handle, node) = (&tenancy.parts.map, tenancy.parts.peers.me());
     let (mut watch, mut next_round) = (handle.watch(), Instant::now() + LOOK_EVERY);
-    // Whether a look at each primary is due. It stays due until it succeeds.
-    let (mut looks, mut seen_id) = (BTreeMap::<DatabaseId, bool>::new(), handle.last_known().last_id);
+    // Whether a sync of each primary is due. It stays due until it succeeds.
+    let (mut syncs, mut seen_id) = (BTreeMap::<DatabaseId, bool>::new(), handle.last_known().last_id);
     loop {
         let map = watch.borrow_and_update().clone();
         let is_round = Instant::now() >= next_round;
@@ -35,23 +35,23 @@ pub async fn run(tenancy: Arc<Tenancy>) {
         let grown = BTreeSet::from_iter(new.map(|database| database.server));
         seen_id = map.last_id;
         let here = Vec::from_iter(map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)));
-        let known = std::mem::take(&mut looks);
+        let known = std::mem::take(&mut syncs);
         let mut steps = Vec::new();
         for database in here {
             let is_due = known.get(&database.id).copied().unwrap_or(true)
                 || is_round
                 || grown.contains(&database.server)
                 || map.is_password_due(database.id);
-            looks.insert(database.id, is_due);
+            syncs.insert(database.id, is_due);
             if is_due {
                 steps.push(follow_in_turn(&tenancy, database.id));
             }
         }
         let mut steps = futures::stream::iter(steps).buffer_unordered(AT_ONCE);
         while let Some(done) = steps.next().await {
-            looks.extend(done.map(|database| (database, false)));
+            syncs.extend(done.map(|database| (database, false)));
         }
-        let is_pending = looks.values().any(|is_due| *is_due);
+        let is_pending = syncs.values().any(|is_due| *is_due);
         tokio::time::sleep(PAUSE).await;
         let until = if is_pending { Instant::now() + RETRY_PAUSE } else { next_round };
         if matches!(tokio::time::timeout_at(until, watch.changed()).await, Ok(Err(_))) {
@@ -61,10 +61,10 @@ pub async fn run(tenancy: Arc<Tenancy>) {
 }
 
 async fn follow_in_turn(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId> {
-    let state = tenancy.look_state(id);
+    let state = tenancy.sync_state(id);
     let _turn = state.try_lock().ok()?;
     follow(tenancy, id).await?;
-    // From here on a change is for all databases. A whole look would say so too, but may fail for long.
+    // From here on a change is for all databases. A whole sync would say so too, but may fail for long.
     let map = tenancy.map();
     if [HAS_KNOWN_PASSWORD, IS_NEW].iter().all(|name| map.database_fact(id, name).is_none()) {
         let facts = Facts::from([(HAS_KNOWN_PASSWORD.to_owned(), "yes".to_owned())]);

@@ -1,19 +1,19 @@
 //! Decides when the data of a dropped database is given up. Pure.
 
-use quorate_model::tenants::TenantBook;
+use quorate_model::tenants::TenantState;
 use quorate_model::{DatabaseId, DiskReport, DiskState, NodeId};
 
 /// A mistake is usually noticed within this time, in which only a disk in danger takes the data.
 const GRACE_MS: u64 = 10 * 60 * 1_000;
 
-pub fn expired(book: &TenantBook, keep_ms: u64, now_ms: u64) -> Vec<DatabaseId> {
+pub fn expired(book: &TenantState, keep_ms: u64, now_ms: u64) -> Vec<DatabaseId> {
     let due = book.dropped.values().filter(|kept| kept.at_ms.saturating_add(keep_ms) <= now_ms);
     due.map(|kept| kept.record.id).collect()
 }
 
 /// The oldest with a copy on `node`, if its disk is too full for new copies.
 pub fn for_room(
-    book: &TenantBook,
+    book: &TenantState,
     node: NodeId,
     disk: &DiskReport,
     limit_percent: u64,

@@ -17,11 +17,11 @@ const AT_ONCE: usize = 8;
 /// Each may be repeated.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum TenancyRequest {
-    /// A look for the session that has changed something there, with the names that its admin login has mentioned.
+    /// A sync for the session that has changed something there, with the names that its admin login has mentioned.
     Publish {
         mentioned: Vec<String>,
     },
-    /// A look for a change elsewhere.
+    /// A sync for a change elsewhere.
     Follow,
     /// One warning for each of these roles that something there depends on. Its message is the role's name.
     Dependents {

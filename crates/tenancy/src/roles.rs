@@ -1,7 +1,7 @@
 //! Keeps a database's roles and its server's alike.
 //!
 //! Statements about roles run in one database, in the client's transaction. The database remembers how its roles were
-//! after the last look. What differs from that is the tenant's change, and goes to the map; what then differs from the
+//! after the last sync. What differs from that is the tenant's change, and goes to the map; what then differs from the
 //! map is another database's, and is applied.
 
 mod changes;
@@ -39,7 +39,7 @@ pub async fn follow(
     mentioned: &BTreeSet<String>,
 ) -> Result<Outcome, SqlError> {
     let (client, server, mut outcome) = (&session.client, database.server, Outcome::default());
-    // What the tenant commits meanwhile stays unseen, and so is left to the next look.
+    // What the tenant commits meanwhile stays unseen, and so is left to the next sync.
     client.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await.map_err(from_driver)?;
     let mut held = HeldRoles::read(client, admin).await?;
     let stored: Option<Baseline> = held::load(client).await?;
@@ -48,7 +48,7 @@ pub async fn follow(
         return Err(SqlError::unavailable("the primary has moved"));
     }
 
-    // A restore may end between a change and its look. That change is old, and must not become the server's again.
+    // A restore may end between a change and its sync. That change is old, and must not become the server's again.
     let has_fact = |name| tenancy.map().database_fact(database.id, name).is_some();
     let is_just_restored = has_fact(IS_NEW) && has_fact(RESTORED_FROM);
     let changes_in =

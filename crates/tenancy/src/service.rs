@@ -2,9 +2,9 @@
 
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver, from_server};
-use crate::look::{LookReason, connect, look};
 use crate::requests::{PATIENCE, TenancyRequest};
 use crate::roles;
+use crate::sync::{SyncReason, connect, sync};
 use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
@@ -27,9 +27,9 @@ impl Handler for TenancyService {
 async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> Result<Outcome, SqlError> {
     let (user, statement) = match request {
         TenancyRequest::Publish { mentioned } => {
-            return look(tenancy, id, LookReason::Session(mentioned)).await;
+            return sync(tenancy, id, SyncReason::Session(mentioned)).await;
         }
-        TenancyRequest::Follow => return look(tenancy, id, LookReason::Elsewhere).await,
+        TenancyRequest::Follow => return sync(tenancy, id, SyncReason::Elsewhere).await,
         TenancyRequest::Dependents { roles } => {
             let (_, session) = connect(tenancy, id, None, None).await?;
             let found = roles::with_dependents(&session.client, &roles).await?;

@@ -7,11 +7,14 @@ mod order;
 mod pieces;
 mod rewrite;
 
-pub use order::{DatabaseOrder, OrderSyntaxError};
+pub use order::{DatabaseStatement, StatementSyntaxError};
 pub use rewrite::{
     BY_ITSELF, EXTENSION_FUNCTION, NOTICE_PREFIX, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext,
     ServerRewrite, may_concern_server, rewrite,
 };
+
+// Their names in release 0.8.
+pub use {DatabaseStatement as DatabaseOrder, StatementSyntaxError as OrderSyntaxError};
 
 #[cfg(test)]
 mod tests;

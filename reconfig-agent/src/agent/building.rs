@@ -8,7 +8,7 @@ use super::replica::LocalReplica;
 use crate::decide::OrderError;
 use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
 use crate::tunnel::Route;
-use quorate_model::backups::RestoreOrder;
+use quorate_model::backups::RestoreSpec;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
 use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
 use std::sync::Arc;
@@ -19,12 +19,8 @@ const MAX_FAILED_STARTS: u32 = 5;
 
 /// Finds the data for the first primary of a restored database.
 pub trait Restorer: Send + Sync + 'static {
-    fn copy_for(
-        &self,
-        database: DatabaseId,
-        primary: ReplicaId,
-        order: RestoreOrder,
-    ) -> Arc<dyn ArchivedCopy>;
+    fn copy_for(&self, database: DatabaseId, primary: ReplicaId, order: RestoreSpec)
+    -> Arc<dyn ArchivedCopy>;
 }
 
 impl Agent {

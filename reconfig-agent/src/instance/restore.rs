@@ -39,7 +39,7 @@ pub trait ArchivedCopy: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct RestoreSource {
     pub copy: Arc<dyn ArchivedCopy>,
-    /// See [`quorate_model::backups::RestoreOrder`].
+    /// See [`quorate_model::backups::RestoreSpec`].
     pub is_same_server: bool,
 }
 

@@ -1,6 +1,6 @@
 //! The statements about backups.
 
-mod errands;
+mod jobs;
 mod point;
 mod restore;
 pub mod settings;
@@ -8,7 +8,7 @@ mod show_backups;
 mod show_points;
 mod source;
 
-pub use errands::{BACKUP, CREATE_POINT, VERIFY};
+pub use jobs::{BACKUP, CREATE_POINT, VERIFY};
 pub use restore::{EXPLAIN, RESTORE, RESTORE_DROPPED, UNDO, recover_from_archive};
 pub use show_backups::SPEC as SHOW_BACKUPS;
 pub use show_points::SPEC as SHOW_POINTS;

@@ -1,7 +1,7 @@
 //! `CHECK CLUSTER`: has every node examine its machine and its ways to the others.
 
 use super::StatementSpec;
-use crate::checks::{NodeFindings, judge};
+use crate::checks::{NodeFindings, evaluate};
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection};
 use crate::permission::Permission;
@@ -62,7 +62,7 @@ impl AdminStatement for CheckCluster {
             arrivals,
             throttles,
         };
-        let rows = judge(&map, &found).into_iter();
+        let rows = evaluate(&map, &found).into_iter();
         let rows =
             rows.map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into()]);
         Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows: rows.collect() })

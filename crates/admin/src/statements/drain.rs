@@ -84,8 +84,8 @@ async fn ask_stop<'m>(
     map: &'m PartitionMap,
     node: NodeId,
 ) -> (Layout<'m>, Vec<String>) {
-    let (layout, attendance) = tokio::join!(session.layout(map), session.context.attendance());
-    let obstacles = layout.stop_obstacles(node, &attendance.voters, &attendance.answering);
+    let (layout, reachability) = tokio::join!(session.layout(map), session.context.reachability());
+    let obstacles = layout.stop_obstacles(node, &reachability.voters, &reachability.answering);
     (layout, obstacles)
 }
 

@@ -1,13 +1,13 @@
 //! The database `pgbouncer`: this node's proxy in PgBouncer's words, so that tools made for that work unchanged. Like
 //! a PgBouncer, each node tells of its own clients and obeys for them alone. Nothing here needs a majority.
 
+mod commands;
 mod connections;
-mod orders;
 mod pools;
 mod stats;
 
+pub use commands::{PAUSE, RECONNECT, RESUME};
 pub use connections::{CLIENTS, SERVERS};
-pub use orders::{PAUSE, RECONNECT, RESUME};
 pub use pools::{CONFIG, DATABASES, LISTS, POOLS, VERSION};
 pub use stats::{STATS, STATS_AVERAGES, STATS_TOTALS};
 

@@ -6,7 +6,7 @@ use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::access::{OrderOutcome, OrderRecord};
+use quorate_model::access::{AuditOutcome, AuditRecord};
 use quorate_model::{Event, PartitionMap, SqlError, StepTime};
 use std::sync::Arc;
 
@@ -82,9 +82,9 @@ fn row(map: &PartitionMap, event: &Event) -> ResultRow {
     ]
 }
 
-fn order_row(map: &PartitionMap, order: &OrderRecord) -> ResultRow {
+fn order_row(map: &PartitionMap, order: &AuditRecord) -> ResultRow {
     let mut outcome = order.outcome.to_string();
-    if let OrderOutcome::Began(id) = order.outcome
+    if let AuditOutcome::Began(id) = order.outcome
         && let Some(operation) = map.operations.get(&id)
     {
         outcome += &format!(": {}", operation.state.name());

@@ -3,11 +3,11 @@
 use super::StatementSpec;
 use crate::context::RingRow;
 use crate::fleet;
+use crate::isolation;
 use crate::permission::Permission;
 use crate::removal::progress;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::walls;
 use quorate_fleet::Layout;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
@@ -129,9 +129,9 @@ fn rows(
                 promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
                 throttles.get(&node.id).and_then(|report| report.condition.busy.as_deref()).into(),
                 layout.and_then(|layout| fleet::drain_state(map, layout, node.id)).into(),
-                walls::tls_rule(map, node.id).name().into(),
-                walls::users(map, node.id).into(),
-                Some(walls::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
+                isolation::tls_rule(map, node.id).name().into(),
+                isolation::users(map, node.id).into(),
+                Some(isolation::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
             ]
         })
         .collect()

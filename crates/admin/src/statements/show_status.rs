@@ -1,14 +1,14 @@
-//! `SHOW STATUS`: the cluster in one row, and a row for each thing that is unwell.
+//! `SHOW STATUS`: the cluster in one row, and a row for each problem.
 
 use super::StatementSpec;
 use super::show_databases::shown_primary;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
 use crate::permission::Permission;
+use crate::problems::{ClusterSurvey, Complaint, Severity};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::unwell::{ClusterSurvey, Complaint, Severity};
 use quorate_fleet::Layout;
 use quorate_model::{PartitionMap, SqlError};
 use std::cmp::Reverse;
@@ -19,7 +19,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "STATUS"],
     permission: Permission::VIEWER,
     syntax: "SHOW STATUS",
-    help: "sums the cluster up, and lists only the nodes and databases that are unwell, the worst first",
+    help: "sums the cluster up, and lists only the nodes and databases that have a problem, the worst first",
     example: "SHOW STATUS",
     parse: |_| Ok(Arc::new(ShowStatus)),
 };
@@ -70,7 +70,7 @@ impl AdminStatement for ShowStatus {
         let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
             _ if !has_majority => {
                 let why = context
-                    .attendance()
+                    .reachability()
                     .await
                     .shortfall()
                     .unwrap_or_else(|| "waiting for a leader".to_owned());

@@ -3,7 +3,7 @@
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
-use crate::restart::{ProgramStatus, RestartOrder, TrialState};
+use crate::restart::{ProgramStatus, RestartRequest, TrialState};
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::future::join_all;
@@ -47,19 +47,19 @@ pub const STEP: StatementSpec = StatementSpec {
     },
 };
 
-fn read_order(cursor: &mut TokenCursor<'_>) -> Result<RestartOrder, SqlError> {
+fn read_order(cursor: &mut TokenCursor<'_>) -> Result<RestartRequest, SqlError> {
     let plain = [
-        ("REPORT", RestartOrder::Report),
-        ("EXTEND", RestartOrder::Extend),
-        ("KEEP", RestartOrder::Keep),
-        ("BACK", RestartOrder::GoBack),
+        ("REPORT", RestartRequest::Report),
+        ("EXTEND", RestartRequest::Extend),
+        ("KEEP", RestartRequest::Keep),
+        ("BACK", RestartRequest::GoBack),
     ];
     if let Some((_, order)) = plain.into_iter().find(|(word, _)| cursor.accept(word)) {
         return Ok(order);
     }
     cursor.keyword("TRY")?;
     let seconds = cursor.text_or_number("a number of seconds")?.parse();
-    Ok(RestartOrder::Try {
+    Ok(RestartRequest::Try {
         seconds: seconds.map_err(|_| SqlError::invalid_value("TRY takes whole seconds"))?,
     })
 }
@@ -83,7 +83,7 @@ enum UpgradeStep {
     Finish,
     Claim { id: String, hold: bool },
     Leave { id: String },
-    Order { node: String, order: RestartOrder },
+    Order { node: String, order: RestartRequest },
 }
 
 #[async_trait::async_trait]
@@ -94,7 +94,7 @@ impl AdminStatement for UpgradeStep {
             self,
             UpgradeStep::Claim { hold: false, .. }
                 | UpgradeStep::Leave { .. }
-                | UpgradeStep::Order { order: RestartOrder::Report | RestartOrder::Extend, .. }
+                | UpgradeStep::Order { order: RestartRequest::Report | RestartRequest::Extend, .. }
         );
         Permission { is_audited: of_spec.is_audited && !is_routine, ..of_spec }
     }
@@ -109,7 +109,9 @@ impl AdminStatement for UpgradeStep {
             UpgradeStep::Show => {
                 let map = session.fresh_map().await;
                 let answers = join_all(
-                    map.nodes.values().map(|n| session.context.order_restart(n.id, RestartOrder::Inspect)),
+                    map.nodes
+                        .values()
+                        .map(|n| session.context.request_restart(n.id, RestartRequest::Inspect)),
                 )
                 .await;
                 return rows(
@@ -120,13 +122,13 @@ impl AdminStatement for UpgradeStep {
                 // Going back must work without a majority.
                 let map = session.context.map();
                 let node = lookup::node(&map, node)?;
-                if !matches!(order, RestartOrder::Report | RestartOrder::Extend) {
+                if !matches!(order, RestartRequest::Report | RestartRequest::Extend) {
                     tracing::info!(user = %session.user, node = node.name, ?order, "restart order");
                 }
                 return rows(vec![row(
                     &map,
                     node,
-                    Ok(session.context.order_restart(node.id, *order).await?),
+                    Ok(session.context.request_restart(node.id, *order).await?),
                 )]);
             }
             UpgradeStep::Finish => {
@@ -169,7 +171,7 @@ async fn finish(session: &StatementContext) -> Result<(), SqlError> {
     let Some(held) = map.held_release() else { return Ok(()) };
     // A node on trial may yet go back, and would then not read the map.
     let answers = join_all(
-        map.nodes.values().map(|node| session.context.order_restart(node.id, RestartOrder::Inspect)),
+        map.nodes.values().map(|node| session.context.request_restart(node.id, RestartRequest::Inspect)),
     )
     .await;
     for (node, answer) in map.nodes.values().zip(answers) {

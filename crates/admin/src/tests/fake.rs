@@ -1,9 +1,9 @@
 //! A cluster of four nodes that exists only as a map.
 
-use crate::attendance::Attendance;
 use crate::auth::tests::admin_login;
 use crate::context::{PoolView, RingRow};
-use crate::restart::{ProgramStatus, RestartOrder, TrialState};
+use crate::reachability::Reachability;
+use crate::restart::{ProgramStatus, RestartRequest, TrialState};
 use crate::{AdminContext, AdminServer};
 use parking_lot::Mutex;
 use quorate_config::token::JoinToken;
@@ -184,9 +184,9 @@ impl AdminContext for FakeCluster {
         self.usable_nodes().into_iter().map(report).collect()
     }
 
-    async fn attendance(&self) -> Attendance {
+    async fn reachability(&self) -> Reachability {
         let nodes = self.map().nodes.values().map(|node| (node.id, node.name.clone())).collect();
-        Attendance { nodes, answering: self.usable_nodes(), voters: (1..=3).map(NodeId).collect() }
+        Reachability { nodes, answering: self.usable_nodes(), voters: (1..=3).map(NodeId).collect() }
     }
 
     async fn signers(&self) -> BTreeSet<NodeId> {
@@ -254,7 +254,7 @@ impl AdminContext for FakeCluster {
         Ok(())
     }
 
-    async fn order_restart(&self, node: NodeId, _: RestartOrder) -> Result<ProgramStatus, SqlError> {
+    async fn request_restart(&self, node: NodeId, _: RestartRequest) -> Result<ProgramStatus, SqlError> {
         let state =
             if self.usable.lock().contains(&node) { TrialState::Settled } else { TrialState::OnTrial };
         Ok(ProgramStatus { state, postgres: "15.1".to_owned(), installed: None })

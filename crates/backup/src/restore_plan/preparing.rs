@@ -3,7 +3,7 @@
 use super::request::{RestoreGoal, RestoreOrigin, RestoreRequest, shown};
 use crate::{DatabaseDescription, FoundRestore};
 use quorate_fleet::{Layout, Placement, SpecialNeeds};
-use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replacement, RestoreOrder};
+use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replacement, RestoreSpec};
 use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
@@ -91,7 +91,7 @@ pub fn prepare(
         notices
             .push(SqlError::notice(format!("{target} will have no backups until an archive is set for it")));
     }
-    let order = RestoreOrder {
+    let order = RestoreSpec {
         source: found.source.place.clone(),
         branch: found.branch.clone(),
         end: found.end,

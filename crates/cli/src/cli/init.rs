@@ -69,7 +69,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         Command::NameCluster(cluster),
         Command::RegisterNode(config.record()),
         token.record(valid, None, "init", unix_ms()),
-        quorate_admin::walls::new_cluster_tls(),
+        quorate_admin::isolation::new_cluster_tls(),
     ];
     make_map(config, identity, first).await?;
     StoredMembers { cluster_name: Some(name.clone()), ..StoredMembers::default() }.store(&config.data_dir)?;

@@ -25,7 +25,7 @@ pub fn database(text: &str) -> Result<DatabaseArgument, &'static str> {
 }
 
 #[derive(Args)]
-pub struct OrderArgs {
+pub struct WaitArgs {
     /// As server.database.
     #[arg(value_parser = database)]
     database: DatabaseArgument,
@@ -40,7 +40,7 @@ pub struct OrderArgs {
 #[derive(Args)]
 pub struct SwitchoverArgs {
     #[command(flatten)]
-    order: OrderArgs,
+    order: WaitArgs,
     /// The node of the new primary. Default: that of a secondary that is ready.
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
@@ -51,7 +51,7 @@ pub struct SwitchoverArgs {
 #[derive(Args)]
 pub struct MoveArgs {
     #[command(flatten)]
-    order: OrderArgs,
+    order: WaitArgs,
     /// The node that gives its replica up.
     #[arg(long, value_name = "NODE")]
     from: String,
@@ -65,7 +65,7 @@ pub struct MoveArgs {
 #[derive(Args)]
 pub struct LossArgs {
     #[command(flatten)]
-    order: OrderArgs,
+    order: WaitArgs,
     /// The database's name once more, instead of being asked for it.
     #[arg(long, value_name = "DATABASE")]
     yes: Option<String>,
@@ -107,7 +107,7 @@ pub fn clause(word: &str, node: Option<&str>) -> String {
     node.map(|node| format!(" {word} {}", quote::name(node.trim()))).unwrap_or_default()
 }
 
-impl OrderArgs {
+impl WaitArgs {
     /// The database's name stands between `before` and `after`.
     async fn give(&self, client: &ClientArgs, before: &str, after: &str) -> anyhow::Result<()> {
         let key = self.key.as_deref().map(|key| format!(" KEY {}", quote::text(key))).unwrap_or_default();

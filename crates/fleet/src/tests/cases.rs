@@ -119,23 +119,23 @@ fn a_server_is_spread_by_itself() {
 
 #[test]
 fn a_new_node_is_filled_after_the_quiet_time_and_then_all_rests() {
-    let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (eight(), FleetReconciler::default());
     fleet.add_node(1, 9, 100 * GB);
-    assert_eq!(fleet.run(&mut keeper, 200), [], "balance is manual");
+    assert_eq!(fleet.run(&mut reconciler, 200), [], "balance is manual");
     fleet.set("balance", "automatic");
     fleet.add_node(2, 10, 100 * GB);
-    assert_eq!(fleet.run(&mut keeper, 119), []);
-    let steps = fleet.run(&mut keeper, 100);
+    assert_eq!(fleet.run(&mut reconciler, 119), []);
+    let steps = fleet.run(&mut reconciler, 100);
     assert!(fleet.is_even() && fleet.map.fleet.plan.is_empty(), "{:?}", fleet.layout().balance());
     assert!(steps.iter().filter(|step| step.action == StepAction::Move).count() <= 40);
     let map = fleet.map.clone();
-    assert_eq!(fleet.run(&mut keeper, 100), []);
+    assert_eq!(fleet.run(&mut reconciler, 100), []);
     assert_eq!(fleet.map, map);
 }
 
 #[test]
 fn a_burst_moves_nothing_and_a_database_that_moved_rests() {
-    let (mut fleet, mut keeper) = (TestFleet::of(&[1, 2, 3]), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (TestFleet::of(&[1, 2, 3]), FleetReconciler::default());
     fleet.create(9);
     fleet.set("balance", "automatic");
     let heat = |fleet: &mut TestFleet, node: u64| {
@@ -144,34 +144,34 @@ fn a_burst_moves_nothing_and_a_database_that_moved_rests() {
             fleet.usage.get_mut(&database.id).unwrap().1 = if is_hot { 900 } else { 0 };
         }
     };
-    fleet.run(&mut keeper, 200);
+    fleet.run(&mut reconciler, 200);
     heat(&mut fleet, 1);
-    assert_eq!(fleet.run(&mut keeper, 60), []);
+    assert_eq!(fleet.run(&mut reconciler, 60), []);
     let mut moved: Vec<DatabaseId> = Vec::new();
     for node in [1, 2, 3] {
         heat(&mut fleet, node);
-        moved.extend(fleet.run(&mut keeper, 1_000).iter().map(|step| step.database));
+        moved.extend(fleet.run(&mut reconciler, 1_000).iter().map(|step| step.database));
     }
     assert!(!moved.is_empty() && BTreeSet::from_iter(&moved).len() == moved.len(), "{moved:?}");
 }
 
 #[test]
 fn a_broken_rule_is_told_and_mended_by_itself_when_it_can_be() {
-    let (mut fleet, mut keeper) = (TestFleet::of(&[1, 1, 2]), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (TestFleet::of(&[1, 1, 2]), FleetReconciler::default());
     let database = fleet.create_on("a", nodes([1, 2, 3]), GB, 0);
     let told = "n1: f1, n2: f1, n3: f2; it cannot be mended now: there is no other node outside the fault domains f1, f2";
     assert_eq!(broken(&fleet, database), [("fault domains", told.to_owned())]);
-    assert_eq!(fleet.run(&mut keeper, 200), []);
+    assert_eq!(fleet.run(&mut reconciler, 200), []);
     fleet.add_node(3, 9, 100 * GB);
     assert!(broken(&fleet, database)[0].1.contains("mended by itself, for example from n2 to n4"));
-    assert_eq!(fleet.run(&mut keeper, 200).len(), 1);
+    assert_eq!(fleet.run(&mut reconciler, 200).len(), 1);
     assert_eq!(broken(&fleet, database), []);
 
     fleet.set("balance_rest_s", "0");
     fleet.map.fleet.resting.clear();
     fleet.disks.insert(NodeId(1), (100 * GB, 80 * GB));
     assert_eq!(broken(&fleet, database)[0].0, "disk");
-    let steps = fleet.run(&mut keeper, 30);
+    let steps = fleet.run(&mut reconciler, 30);
     assert_eq!(Vec::from_iter(steps.iter().map(|step| step.action)), [StepAction::Swap, StepAction::Move]);
     assert_eq!((fleet.count(1), broken(&fleet, database)), ((0, 0), Vec::new()));
 }
@@ -209,15 +209,15 @@ fn a_node_can_stop_only_while_no_other_copy_is_missing() {
 
 #[test]
 fn a_drain_that_is_cancelled_or_lapses_leaves_no_trace() {
-    let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (eight(), FleetReconciler::default());
     let places = |fleet: &TestFleet| {
         Vec::from_iter(fleet.map.databases.values().map(|d| (d.primary_node(), d.replicas.clone())))
     };
     let before = places(&fleet);
     fleet.drain(1, DrainGoal::Restart, 10).unwrap();
-    fleet.run(&mut keeper, 5);
+    fleet.run(&mut reconciler, 5);
     assert_eq!(fleet.count(1).0, 0);
-    fleet.run(&mut keeper, 20);
+    fleet.run(&mut reconciler, 20);
     assert!(places(&fleet) == before && fleet.map.fleet.drains.is_empty() && fleet.map.fleet.plan.is_empty());
 
     fleet.drain(1, DrainGoal::Empty, 1_000).unwrap();
@@ -227,20 +227,20 @@ fn a_drain_that_is_cancelled_or_lapses_leaves_no_trace() {
     fleet.undrain(1);
     fleet.finish_operations();
     assert!(fleet.map.apply(commands[0].1.clone()).is_err(), "a step that comes late is refused");
-    fleet.run(&mut keeper, 20);
+    fleet.run(&mut reconciler, 20);
     assert!(places(&fleet) == before && fleet.map.fleet.plan.is_empty());
 }
 
 #[test]
 fn a_node_is_emptied_and_stays_so_unless_its_copies_have_no_place() {
-    let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (eight(), FleetReconciler::default());
     assert_eq!(fleet.layout().drain_obstacles(NodeId(1), DrainGoal::Empty), [""; 0]);
     fleet.drain(1, DrainGoal::Empty, 60).unwrap();
-    fleet.run(&mut keeper, 100);
+    fleet.run(&mut reconciler, 100);
     assert_eq!((fleet.count(1), fleet.map.drain_goal(NodeId(1))), ((0, 0), Some(DrainGoal::Empty)));
     // As when commits wait for a copy and no other node can take it.
     fleet.create_on("a", nodes([3, 5, 1]), GB, 0);
-    fleet.run(&mut keeper, 5);
+    fleet.run(&mut reconciler, 5);
     assert_eq!((fleet.count(1), fleet.map.drain_goal(NodeId(1))), ((0, 0), Some(DrainGoal::Empty)));
 
     let mut fleet = TestFleet::of(&[1, 2, 3, 3]);
@@ -273,16 +273,16 @@ fn rebuilds_keep_the_budget_of_both_ends() {
 
 #[test]
 fn primaries_return_home_when_the_next_drain_follows_at_once() {
-    let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
+    let (mut fleet, mut reconciler) = (eight(), FleetReconciler::default());
     let primaries =
         |fleet: &TestFleet| Vec::from_iter(fleet.map.databases.values().map(Database::primary_node));
     let before = primaries(&fleet);
     for node in 1..=8 {
         fleet.drain(node, DrainGoal::Restart, 100).unwrap();
-        fleet.run(&mut keeper, 10);
+        fleet.run(&mut reconciler, 10);
         fleet.undrain(node);
     }
-    fleet.run(&mut keeper, 10);
+    fleet.run(&mut reconciler, 10);
     assert!(primaries(&fleet) == before && fleet.map.fleet.resting.is_empty());
 }
 
@@ -310,7 +310,7 @@ fn a_removal_ends_even_if_no_secondary_can_promise_the_primary() {
     }
     assert!(fleet.layout().drain_obstacles(NodeId(1), DrainGoal::Empty)[0].contains("cannot promise"));
     fleet.apply(Command::BeginRemoval(NodeId(1)));
-    fleet.run(&mut FleetKeeper::default(), 20);
+    fleet.run(&mut FleetReconciler::default(), 20);
     assert!(fleet.map.is_vacated(NodeId(1)));
 }
 

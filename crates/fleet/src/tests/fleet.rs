@@ -196,15 +196,15 @@ impl TestFleet {
     }
 
     /// Runs the leader's rounds for that many seconds, and returns the steps that began.
-    pub fn run(&mut self, keeper: &mut FleetKeeper, seconds: u64) -> Vec<PlanStep> {
+    pub fn run(&mut self, reconciler: &mut FleetReconciler, seconds: u64) -> Vec<PlanStep> {
         let mut begun = Vec::new();
         for _ in 0..seconds {
             self.keeper_ms += 1_000;
-            if !keeper.is_due(&self.map, self.up(), self.keeper_ms) {
+            if !reconciler.is_due(&self.map, self.up(), self.keeper_ms) {
                 continue;
             }
             let first = begun.len();
-            for (_, command) in keeper.round(&self.map, self.seen(), self.keeper_ms, self.keeper_ms) {
+            for (_, command) in reconciler.round(&self.map, self.seen(), self.keeper_ms, self.keeper_ms) {
                 if let Command::Fleet(
                     FleetCommand::TakeStep { step, .. } | FleetCommand::Evacuate { step, .. },
                 ) = command

@@ -70,12 +70,12 @@ proptest! {
     fn the_leader_carries_a_plan_out_and_comes_to_rest(mut fleet in fleets()) {
         fleet.set("balance", "automatic");
         fleet.set("balance_quiet_s", "1");
-        let (mut keeper, mut checked) = (FleetKeeper::default(), fleet.clone());
+        let (mut reconciler, mut checked) = (FleetReconciler::default(), fleet.clone());
         fleet.usage.values_mut().for_each(|usage| usage.1 = 0);
         let mut quiet = 0;
         while quiet < 3 {
             prop_assert!(fleet.keeper_ms < 500_000);
-            let steps = fleet.run(&mut keeper, 1);
+            let steps = fleet.run(&mut reconciler, 1);
             quiet = if steps.is_empty() && fleet.map.fleet.plan.is_empty() { quiet + 1 } else { 0 };
             for step in steps {
                 prop_assert_eq!(checked.take(step), Ok(()));
@@ -91,7 +91,7 @@ proptest! {
         fleet.set("balance_quiet_s", "100000");
         fleet.drain(1, goal, 1_000).unwrap();
         let mut checked = fleet.clone();
-        for step in fleet.run(&mut FleetKeeper::default(), 80) {
+        for step in fleet.run(&mut FleetReconciler::default(), 80) {
             prop_assert_eq!(checked.take(step), Ok(()));
         }
         let progress = fleet.layout().drain_progress(NodeId(1), goal);

@@ -51,7 +51,7 @@ impl SizeWatch {
             self.measure(watched, position).await;
         }
         let size = watched.files.lock().database;
-        self.judge(watched, round, size, quota);
+        self.cycle(watched, round, size, quota);
         let is_open = round.tenant.is_primary
             && self.verdict.as_ref().is_none_or(|(verdict, _)| verdict.level != Level::Hard);
         let until_quota = quota
@@ -93,7 +93,7 @@ impl SizeWatch {
         });
     }
 
-    fn judge(&mut self, watched: &Watched, round: &WatchRound, size: u64, quota: Option<u64>) {
+    fn cycle(&mut self, watched: &Watched, round: &WatchRound, size: u64, quota: Option<u64>) {
         let config = &watched.board.config;
         let before = self.verdict.as_ref().filter(|(verdict, _)| Some(verdict.share) == quota);
         let is_serving = before.is_some_and(|(verdict, since)| {

@@ -2,7 +2,7 @@
 
 use super::names::check_name;
 use crate::access::{
-    AccessCommand, FormerPassword, MAX_MINOR_ORDERS, MAX_OPERATORS, MAX_ORDERS, OrderRecord, Verifier,
+    AccessCommand, AuditRecord, FormerPassword, MAX_AUDIT_RECORDS, MAX_MINOR_ORDERS, MAX_OPERATORS, Verifier,
 };
 use crate::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
 use crate::{CommandError, CommandResult, DatabaseId, PartitionMap, ServerId};
@@ -102,21 +102,21 @@ impl PartitionMap {
         self.database_fact(database, IS_NEW).is_some()
     }
 
-    fn record_order(&mut self, order: OrderRecord) {
+    fn record_order(&mut self, order: AuditRecord) {
         let orders = &mut self.access.orders;
         // A node repeats a record whose outcome it has not learned.
         if orders.iter().any(|known| {
-            known.at_ms == order.at_ms && *known == OrderRecord { id: known.id, ..order.clone() }
+            known.at_ms == order.at_ms && *known == AuditRecord { id: known.id, ..order.clone() }
         }) {
             return;
         }
         self.last_event += 1;
-        orders.push_back(OrderRecord { id: self.last_event, ..order });
+        orders.push_back(AuditRecord { id: self.last_event, ..order });
         let minor = orders.iter().enumerate().filter(|(_, order)| order.is_minor);
         if let Some((oldest, _)) = minor.rev().nth(MAX_MINOR_ORDERS) {
             orders.remove(oldest);
         }
-        if orders.len() > MAX_ORDERS {
+        if orders.len() > MAX_AUDIT_RECORDS {
             orders.pop_front();
         }
     }
@@ -126,7 +126,7 @@ impl PartitionMap {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::access::{OrderOutcome, TLS_SETTING, TlsRule};
+    use crate::access::{AuditOutcome, TLS_SETTING, TlsRule};
     use crate::{Command, Database, DatabaseChange, NodeId, NodeRecord};
 
     fn verifier(text: &str) -> Verifier {
@@ -244,7 +244,7 @@ mod tests {
         let mut record = |at_ms, outcome| {
             let [operator, client, statement] = Default::default();
             let node = NodeId(1);
-            map.record_order(OrderRecord {
+            map.record_order(AuditRecord {
                 id: 0,
                 at_ms,
                 took_ms: 0,
@@ -252,14 +252,14 @@ mod tests {
                 operator,
                 client,
                 statement,
-                is_minor: outcome == OrderOutcome::Denied,
+                is_minor: outcome == AuditOutcome::Denied,
                 outcome,
             });
         };
-        (0..2).for_each(|_| record(0, OrderOutcome::Done));
-        (1..2_000).for_each(|at_ms| record(at_ms, OrderOutcome::Denied));
+        (0..2).for_each(|_| record(0, AuditOutcome::Done));
+        (1..2_000).for_each(|at_ms| record(at_ms, AuditOutcome::Denied));
         assert_eq!(map.access.orders.len(), 1 + MAX_MINOR_ORDERS);
-        assert_eq!(map.access.orders[0].outcome, OrderOutcome::Done);
+        assert_eq!(map.access.orders[0].outcome, AuditOutcome::Done);
     }
 
     #[test]

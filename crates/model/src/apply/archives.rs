@@ -3,8 +3,8 @@
 use super::facts::merged;
 use crate::backups::settings::{ArchiveOwner, ArchiveSetting};
 use crate::backups::{
-    ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand, ErrandKind,
-    MAX_ARCHIVES_OF_SERVER, MAX_NAMED_POINTS,
+    ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand, MAX_ARCHIVES_OF_SERVER,
+    MAX_NAMED_POINTS, RequestedJobKind,
 };
 use crate::{CommandError, CommandResult, DatabaseId, Facts, PartitionMap, Phase};
 
@@ -21,7 +21,7 @@ impl PartitionMap {
             }
             BackupCommand::Note(id, note) => self.archive_mut(id)?.note(note),
             BackupCommand::Ask(id, kind) => {
-                let errand = self.archive_mut(id)?.errand_mut(kind);
+                let errand = self.archive_mut(id)?.job_mut(kind);
                 errand.asked += 1;
                 return Ok(CommandResult::Version(errand.asked));
             }
@@ -187,10 +187,10 @@ impl PartitionMap {
 }
 
 impl ArchiveRecord {
-    fn errand_mut(&mut self, kind: ErrandKind) -> &mut crate::backups::Errand {
+    fn job_mut(&mut self, kind: RequestedJobKind) -> &mut crate::backups::RequestedJob {
         match kind {
-            ErrandKind::Base => &mut self.base_errand,
-            ErrandKind::Proof => &mut self.proof_errand,
+            RequestedJobKind::Base => &mut self.base_errand,
+            RequestedJobKind::Proof => &mut self.proof_errand,
         }
     }
 
@@ -199,7 +199,7 @@ impl ArchiveRecord {
             ArchiveNote::Contents(contents) => self.contents = Some(contents),
             ArchiveNote::Proof(proof) => self.proof = Some(proof),
             ArchiveNote::Attempt { kind, asked, error } => {
-                let errand = self.errand_mut(kind);
+                let errand = self.job_mut(kind);
                 (errand.answered, errand.error) = (errand.answered.max(asked), error);
             }
             ArchiveNote::Failing(is_failing) => self.is_failing = is_failing,

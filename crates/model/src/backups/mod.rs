@@ -11,6 +11,12 @@ use settings::{ArchiveOwner, ArchivePolicy, ArchiveSetting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+// Their names in release 0.8.
+pub use {
+    BackupState as BackupBook, RequestedJob as Errand, RequestedJobKind as ErrandKind,
+    RestoreSpec as RestoreOrder,
+};
+
 /// Of one server, with those of its dropped databases. Beyond it, new databases get no archive.
 pub const MAX_ARCHIVES_OF_SERVER: usize = 100_000;
 /// The latest restore points whose names the map lists. Older ones can still be restored.
@@ -28,12 +34,12 @@ pub const REPLACED: &str = "restore.replaced";
 
 /// Empty until all nodes run release 0.8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupBook {
+pub struct BackupState {
     /// The settings of servers. Those of the cluster and of databases are among their facts.
     pub servers: CopyOnWrite<BTreeMap<ServerId, Facts>>,
     pub archives: ChunkedMap<ArchiveId, CopyOnWrite<ArchiveRecord>>,
     /// By the database that each creates, until its operation ends.
-    pub restores: CopyOnWrite<BTreeMap<DatabaseId, RestoreOrder>>,
+    pub restores: CopyOnWrite<BTreeMap<DatabaseId, RestoreSpec>>,
 }
 
 /// A database gets another archive when its address or its encryption changes.
@@ -75,8 +81,8 @@ pub struct ArchiveRecord {
     /// As of the last survey that found something new.
     pub contents: Option<ArchiveContents>,
     pub proof: Option<BackupProof>,
-    pub base_errand: Errand,
-    pub proof_errand: Errand,
+    pub base_errand: RequestedJob,
+    pub proof_errand: RequestedJob,
     /// An event has told that its log does not arrive.
     pub is_failing: bool,
     pub points: Vec<NamedPoint>,
@@ -144,7 +150,7 @@ pub struct BackupProof {
 
 /// Work that an operator can ask for. Both numbers only grow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Errand {
+pub struct RequestedJob {
     pub asked: u64,
     pub answered: u64,
     /// Of the last attempt, whether or not it was asked for.
@@ -152,7 +158,7 @@ pub struct Errand {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ErrandKind {
+pub enum RequestedJobKind {
     Base,
     Proof,
 }
@@ -166,7 +172,7 @@ pub struct NamedPoint {
 
 /// What the first primary of a restored database does instead of initdb.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreOrder {
+pub struct RestoreSpec {
     pub source: ArchivePlace,
     pub branch: String,
     /// The end of a record. Each attempt reaches the same.
@@ -204,7 +210,7 @@ impl FormerServer {
     }
 
     /// Whether a server was made from this one, at this state or a later one. Then both number their roles alike.
-    pub fn is_continued_by(&self, book: &BackupBook, server: ServerId) -> bool {
+    pub fn is_continued_by(&self, book: &BackupState, server: ServerId) -> bool {
         let fact = book.servers.get(&server).and_then(|facts| facts.get(SERVER_ORIGIN)?.rsplit_once(' '));
         fact.is_some_and(|(origin, version)| {
             origin == self.origin && version.parse().is_ok_and(|version: u64| version >= self.roles.version)
@@ -221,7 +227,7 @@ pub struct NewRestore {
     pub placement: Vec<NodeId>,
     pub facts: Facts,
     pub options: DatabaseOptions,
-    pub order: RestoreOrder,
+    pub order: RestoreSpec,
     pub now_ms: u64,
 }
 
@@ -241,7 +247,7 @@ pub enum BackupCommand {
     },
     Note(ArchiveId, ArchiveNote),
     /// Its result is the number of the request, in [`crate::CommandResult::Version`].
-    Ask(ArchiveId, ErrandKind),
+    Ask(ArchiveId, RequestedJobKind),
     /// Gives up archives that have ended. Refused while a restore reads one.
     Delete {
         archives: Vec<ArchiveId>,
@@ -272,7 +278,7 @@ pub enum ArchiveNote {
     Proof(BackupProof),
     /// An attempt has ended that began when the errand's `asked` was this.
     Attempt {
-        kind: ErrandKind,
+        kind: RequestedJobKind,
         asked: u64,
         error: Option<String>,
     },
@@ -288,10 +294,10 @@ pub enum ArchiveNote {
 }
 
 impl ArchiveRecord {
-    pub fn errand(&self, kind: ErrandKind) -> &Errand {
+    pub fn requested(&self, kind: RequestedJobKind) -> &RequestedJob {
         match kind {
-            ErrandKind::Base => &self.base_errand,
-            ErrandKind::Proof => &self.proof_errand,
+            RequestedJobKind::Base => &self.base_errand,
+            RequestedJobKind::Proof => &self.proof_errand,
         }
     }
 
@@ -351,7 +357,7 @@ impl ArchivePlace {
     }
 }
 
-impl BackupBook {
+impl BackupState {
     /// Oldest first.
     pub fn of(&self, database: DatabaseId) -> impl Iterator<Item = &ArchiveRecord> {
         let ids = self.archives.keys_from(&ArchiveId { database, number: 0 });

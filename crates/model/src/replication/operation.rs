@@ -56,7 +56,7 @@ pub enum OperationKind {
     ForceRecover {
         candidate: Option<NodeId>,
     },
-    /// A creation from an archive, by a [`crate::backups::RestoreOrder`]. Since 0.8.
+    /// A creation from an archive, by a [`crate::backups::RestoreSpec`]. Since 0.8.
     RestoreDatabase,
 }
 

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
+// Their names in release 0.8.
+pub use TenantState as TenantBook;
+
 /// The database in which tools expect to create and list the others.
 pub const SERVER_DATABASE: &str = "postgres";
 /// Ends the name of the socket directory of each instance of a [`SERVER_DATABASE`].
@@ -50,7 +53,7 @@ pub fn maintenance_database(sockets: &Path) -> &'static str {
 
 /// Empty until all nodes run release 0.7.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantBook {
+pub struct TenantState {
     pub roles: CopyOnWrite<BTreeMap<ServerId, CopyOnWrite<ServerRoles>>>,
     pub max_databases: CopyOnWrite<BTreeMap<ServerId, u32>>,
     pub dropped: CopyOnWrite<BTreeMap<DatabaseId, CopyOnWrite<DroppedDatabase>>>,
@@ -117,7 +120,7 @@ pub enum TenantCommand {
     },
 }
 
-impl TenantBook {
+impl TenantState {
     pub fn max_databases_of(&self, server: ServerId) -> u32 {
         self.max_databases.get(&server).copied().unwrap_or(DEFAULT_MAX_DATABASES)
     }

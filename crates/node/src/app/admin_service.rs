@@ -2,13 +2,13 @@
 
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use crate::admin::context::{AdminContext, PoolView, RingRow};
-use crate::attendance::Attendance;
 use crate::config::Config;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
 use crate::governor::exchange::{self, ThrottleReport};
 use crate::inspection::{Inspected, Inspection};
-use crate::restart::order::{ProgramStatus, RestartOrder};
+use crate::reachability::Reachability;
+use crate::restart::order::{ProgramStatus, RestartRequest};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_backup::Backups;
@@ -107,10 +107,14 @@ impl AdminContext for AdminService {
         exchange::ask(&self.peers, &self.map(), with_databases, REPORTS_DEADLINE).await
     }
 
-    async fn attendance(&self) -> Attendance {
+    async fn reachability(&self) -> Reachability {
         let nodes =
             self.link.directory.addresses().into_iter().map(|(node, known)| (node, known.name)).collect();
-        Attendance { nodes, answering: self.map.answering(REPORTS_DEADLINE).await, voters: self.map.voters() }
+        Reachability {
+            nodes,
+            answering: self.map.answering(REPORTS_DEADLINE).await,
+            voters: self.map.voters(),
+        }
     }
 
     async fn signers(&self) -> BTreeSet<NodeId> {
@@ -198,9 +202,9 @@ impl AdminContext for AdminService {
             .map_err(|e| SqlError::unavailable(format!("the coordinator could not be reached: {e}")))
     }
 
-    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, SqlError> {
+    async fn request_restart(&self, node: NodeId, order: RestartRequest) -> Result<ProgramStatus, SqlError> {
         let name = self.map().name_of(node);
-        match super::requests::order_restart(&self.peers, node, order).await {
+        match super::requests::request_restart(&self.peers, node, order).await {
             Ok(answer) => answer.map_err(|why| {
                 SqlError::wrong_state(format!("{name} refuses: {why}")).hint("See SHOW UPGRADE.")
             }),

@@ -2,7 +2,7 @@
 
 use super::NodeSettings;
 use crate::config::Config;
-use crate::walls;
+use crate::isolation;
 use quorate_model::access::TLS_SETTING;
 use quorate_model::{Command, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
@@ -21,13 +21,13 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
     let is_exposed = [config.listen.client, config.listen.admin].iter().any(|port| !port.ip().is_loopback());
-    let of_walls = [
-        (walls::FAULTY_POSTGRES_FACT, walls::faulty_postgres(postgres.versions())),
-        (walls::EXPOSED_FACT, if is_exposed { "yes" } else { "" }.to_owned()),
+    let of_isolation = [
+        (isolation::FAULTY_POSTGRES_FACT, isolation::faulty_postgres(postgres.versions())),
+        (isolation::EXPOSED_FACT, if is_exposed { "yes" } else { "" }.to_owned()),
         (TLS_SETTING, plan.door.tls_rule.map_or("", TlsRule::name).to_owned()),
     ];
     facts.extend(
-        of_walls
+        of_isolation
             .into_iter()
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| (name.to_owned(), value)),
@@ -38,14 +38,14 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
 /// Records how many users the logical servers have.
 pub(super) fn add_users(users: &TenantUsers, facts: &mut Facts) {
     let fact = match users.count() {
-        _ if !rustix::process::geteuid().is_root() => walls::NOT_ROOT.to_owned(),
-        0 => walls::NO_USERS.to_owned(),
+        _ if !rustix::process::geteuid().is_root() => isolation::NOT_ROOT.to_owned(),
+        0 => isolation::NO_USERS.to_owned(),
         count => count.to_string(),
     };
     if users.count() == 0 {
         tracing::warn!("the instances' user is {fact}");
     }
-    facts.insert(walls::USERS_FACT.to_owned(), fact);
+    facts.insert(isolation::USERS_FACT.to_owned(), fact);
 }
 
 /// For a cluster that was set up by hand, as `quorate init` does it for others. One that has had a server is not new.
@@ -53,7 +53,7 @@ pub(super) async fn require_tls_of_new_cluster(map: &MapHandle, stop: &Cancellat
     let is_due = |map: Arc<PartitionMap>| map.last_id == 0 && map.cluster_tls().is_none();
     while is_due(map.last_known())
         && !stop.is_cancelled()
-        && map.propose(walls::new_cluster_tls()).await.is_err()
+        && map.propose(isolation::new_cluster_tls()).await.is_err()
     {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -69,7 +69,7 @@ pub(super) async fn register(
 ) {
     let mut with_facts = PartitionMap::clone(&map.last_known());
     with_facts.node_facts.insert(node, facts.clone());
-    walls::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
+    isolation::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     stop.run_until_cancelled(propose(map.clone(), node, facts.clone())).await;
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_offers(map.clone(), node, facts, postgres)));
 }

@@ -7,7 +7,7 @@ use super::bridges;
 use crate::admin::AdminContext;
 use crate::admin::fleet::observe;
 use quorate_clock::unix_ms;
-use quorate_fleet::FleetKeeper;
+use quorate_fleet::FleetReconciler;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -19,26 +19,26 @@ const DATABASES_PER_MS: u64 = 30;
 /// Runs until it is dropped.
 pub(super) async fn run(service: Arc<AdminService>) {
     let (leader, started) = (bridges::leader(&service.map), Instant::now());
-    let mut keeper = FleetKeeper::default();
+    let mut reconciler = FleetReconciler::default();
     loop {
         let pause = Duration::from_millis(service.map().databases.len() as u64 / DATABASES_PER_MS);
         tokio::time::sleep(INTERVAL + pause).await;
         if !leader.borrow().is_me {
-            keeper = FleetKeeper::default();
+            reconciler = FleetReconciler::default();
             continue;
         }
         let (map, elapsed_ms) = (service.map(), started.elapsed().as_millis() as u64);
-        if !keeper.is_due(&map, service.usable_nodes(), elapsed_ms) {
+        if !reconciler.is_due(&map, service.usable_nodes(), elapsed_ms) {
             continue;
         }
         let seen = observe(service.as_ref(), &map).await;
         // Planning a large fleet takes longer than a task may hold its thread.
         let round = tokio::task::spawn_blocking(move || {
-            let commands = keeper.round(&map, seen, elapsed_ms, unix_ms());
-            (keeper, commands)
+            let commands = reconciler.round(&map, seen, elapsed_ms, unix_ms());
+            (reconciler, commands)
         });
         let commands;
-        (keeper, commands) = round.await.unwrap_or_default();
+        (reconciler, commands) = round.await.unwrap_or_default();
         if commands.is_empty() {
             continue;
         }

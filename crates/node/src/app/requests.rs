@@ -2,7 +2,7 @@
 
 use crate::inspection::{Inspectable, Inspected, Inspection};
 use crate::restart::Restarter;
-use crate::restart::order::{ProgramStatus, RestartOrder};
+use crate::restart::order::{ProgramStatus, RestartRequest};
 use bytes::Bytes;
 use quorate_model::NodeId;
 use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
@@ -19,7 +19,7 @@ enum NodeRequest {
     /// Keeps other nodes from handing their primaries to this one. Since 0.4.
     IsStopping,
     /// Since 0.6.
-    Restart(RestartOrder),
+    Restart(RestartRequest),
     /// Since 0.7.
     Inspect(Inspection),
 }
@@ -56,10 +56,10 @@ pub async fn is_stopping(peers: &Peers, node: NodeId, deadline: Duration) -> boo
 }
 
 /// The inner error is the node's refusal.
-pub async fn order_restart(
+pub async fn request_restart(
     peers: &Peers,
     node: NodeId,
-    order: RestartOrder,
+    order: RestartRequest,
 ) -> anyhow::Result<Result<ProgramStatus, String>> {
     Ok(decode(
         &peers.call(node, Service::Admin, encode(&NodeRequest::Restart(order)), ORDER_DEADLINE).await?,

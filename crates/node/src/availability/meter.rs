@@ -1,6 +1,6 @@
 //! Turns a node's sights into reports of interruptions. It reads no clock.
 
-use super::sight::Sight;
+use super::observation::Observation;
 use quorate_model::availability::{Interruption, InterruptionCause};
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase};
 use std::collections::{BTreeMap, VecDeque};
@@ -55,7 +55,7 @@ impl Meter {
         local: impl Iterator<Item = DatabaseId>,
         now_ms: u64,
         was_suspended: bool,
-        sight: impl Fn(&Database) -> Sight,
+        observation: impl Fn(&Database) -> Observation,
     ) {
         local.for_each(|database| _ = self.witnesses.entry(database).or_default());
         self.witnesses.retain(|id, witness| {
@@ -65,7 +65,7 @@ impl Meter {
             if was_suspended && witness.writable_since_ms.is_some() {
                 witness.interrupt(InterruptionCause::NodesStopped, now_ms);
             }
-            witness.see(sight(database), is_member(self.me, database), now_ms);
+            witness.see(observation(database), is_member(self.me, database), now_ms);
             if !map.availability.is_measured() {
                 witness.untold.clear();
             }
@@ -113,14 +113,14 @@ impl Meter {
 }
 
 impl Witness {
-    fn see(&mut self, sight: Sight, is_member: bool, now_ms: u64) {
+    fn see(&mut self, observation: Observation, is_member: bool, now_ms: u64) {
         if !is_member && self.writable_since_ms.is_none() {
             (self.good_ms, self.was_stopped) = (None, false);
         }
-        match sight {
-            Sight::Creating => *self = Witness { is_new: true, ..Witness::default() },
-            Sight::Blocked(cause) => self.interrupt(cause, now_ms),
-            Sight::Writable => {
+        match observation {
+            Observation::Creating => *self = Witness { is_new: true, ..Witness::default() },
+            Observation::Blocked(cause) => self.interrupt(cause, now_ms),
+            Observation::Writable => {
                 if self.writable_since_ms.is_none() {
                     // The whole election may have passed between two samples.
                     self.interrupt(InterruptionCause::Failover, now_ms);
@@ -131,7 +131,7 @@ impl Witness {
                 }
                 self.confirm(now_ms);
             }
-            Sight::Following { heard_ago_ms, is_streaming } => {
+            Observation::Following { heard_ago_ms, is_streaming } => {
                 if self.writable_since_ms.is_some() {
                     self.interrupt(InterruptionCause::Failover, now_ms);
                 }

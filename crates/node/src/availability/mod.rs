@@ -7,12 +7,13 @@
 mod collector;
 pub mod gauges;
 mod meter;
-mod sight;
+mod observation;
 mod stamp;
 #[cfg(test)]
 mod tests;
 
 use meter::Meter;
+use observation::Evidence;
 use parking_lot::Mutex;
 use quorate_clock::{boot_now, millis_between, unix_ms};
 use quorate_model::{NodeId, PartitionMap};
@@ -20,7 +21,6 @@ use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_transport::Peers;
-use sight::Evidence;
 use stamp::Stamp;
 use std::path::Path;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ impl Measurement {
                         .and_then(|pulse| pulse.granted_at)
                         .map(|at| millis_between(at, now)),
                 };
-                sight::of(self.node, database, &evidence)
+                observation::of(self.node, database, &evidence)
             });
             drop(known);
             let pause = (SAMPLE_PER_REPLICA * pulses.len() as u32).clamp(SHORTEST_SAMPLE, LONGEST_SAMPLE);

@@ -4,14 +4,14 @@
 
 use super::gauges::{AvailabilityGauges, MAX_SERIES};
 use super::meter::{MAX_UNTOLD, Meter};
-use super::sight::{self, Evidence, Sight};
+use super::observation::{self, Evidence, Observation};
 use quorate_model::availability::InterruptionCause::{self, *};
 use quorate_model::availability::{AvailabilityCommand, Interruption};
 use quorate_model::*;
 use quorate_reconfig_agent::agent::ReplicaPulse;
 
-const HEARING: Sight = Sight::Following { heard_ago_ms: Some(0), is_streaming: true };
-const SILENT: Sight = Sight::Following { heard_ago_ms: None, is_streaming: false };
+const HEARING: Observation = Observation::Following { heard_ago_ms: Some(0), is_streaming: true };
+const SILENT: Observation = Observation::Following { heard_ago_ms: None, is_streaming: false };
 
 /// `app` has its primary on node 1 and voters on 2 and 3. Node 4 has nothing.
 struct World {
@@ -36,9 +36,9 @@ impl World {
         Meter::resume(NodeId(node), &self.map, last_ran_ms)
     }
 
-    fn see(&self, meter: &mut Meter, sights: &[(u64, Sight)]) {
-        for (now_ms, sight) in sights {
-            meter.sample(&self.map, [self.app].into_iter(), *now_ms, false, |_| *sight);
+    fn see(&self, meter: &mut Meter, observations: &[(u64, Observation)]) {
+        for (now_ms, observation) in observations {
+            meter.sample(&self.map, [self.app].into_iter(), *now_ms, false, |_| *observation);
         }
     }
 
@@ -68,10 +68,13 @@ fn create(map: &mut PartitionMap, name: &str) -> DatabaseId {
 fn a_failover_counts_from_the_primarys_last_sign_of_life() {
     let mut world = World::new();
     let (mut old, mut new) = (world.start(1, 0), world.start(2, 0));
-    world.see(&mut old, &[(0, Sight::Writable), (990, Sight::Writable), (1_400, Sight::Blocked(NoVoter))]);
-    world.see(&mut new, &[(1_000, HEARING), (5_000, SILENT), (5_100, Sight::Blocked(Failover))]);
+    world.see(
+        &mut old,
+        &[(0, Observation::Writable), (990, Observation::Writable), (1_400, Observation::Blocked(NoVoter))],
+    );
+    world.see(&mut new, &[(1_000, HEARING), (5_000, SILENT), (5_100, Observation::Blocked(Failover))]);
     assert_eq!(world.tell(&mut new, 5_150), [], "a short election costs one report");
-    world.see(&mut new, &[(5_200, Sight::Writable)]);
+    world.see(&mut new, &[(5_200, Observation::Writable)]);
     assert_eq!(world.tell(&mut new, 5_300), [(1_000, Some(5_200), Failover)]);
     // The old primary was only cut off. Its hour alone is no interruption.
     world.see(&mut old, &[(3_600_000, SILENT)]);
@@ -82,11 +85,14 @@ fn a_failover_counts_from_the_primarys_last_sign_of_life() {
 fn what_lasts_is_told_before_its_end_and_ended_by_whoever_commits() {
     let mut world = World::new();
     let mut primary = world.start(1, 0);
-    world.see(&mut primary, &[(0, Sight::Writable), (100, Sight::Writable), (125, Sight::Blocked(NoVoter))]);
+    world.see(
+        &mut primary,
+        &[(0, Observation::Writable), (100, Observation::Writable), (125, Observation::Blocked(NoVoter))],
+    );
     assert_eq!(world.tell(&mut primary, 2_000), [(100, None, NoVoter)]);
     assert_eq!(primary.accounted_until(&world.map, 2_000), 2_000);
     let mut stranger = Meter::resume(NodeId(2), &PartitionMap::default(), 0);
-    world.see(&mut stranger, &[(9_000, Sight::Writable)]);
+    world.see(&mut stranger, &[(9_000, Observation::Writable)]);
     assert_eq!(world.tell(&mut stranger, 9_100), [(100, Some(9_000), NoVoter)]);
 }
 
@@ -94,15 +100,15 @@ fn what_lasts_is_told_before_its_end_and_ended_by_whoever_commits() {
 fn a_stop_counts_from_what_members_had_accounted_for() {
     let mut world = World::new();
     let mut primary = world.start(1, 0);
-    world.see(&mut primary, &[(0, Sight::Writable)]);
+    world.see(&mut primary, &[(0, Observation::Writable)]);
     assert_eq!(world.tell(&mut primary, 250), []);
-    world.see(&mut primary, &[(700, Sight::Writable), (725, Sight::Blocked(NoVoter))]);
+    world.see(&mut primary, &[(700, Observation::Writable), (725, Observation::Blocked(NoVoter))]);
     // Without a majority nothing is told, and the stop must not hide that.
     let stamp = primary.accounted_until(&world.map, 60_000);
     let (mut member, mut stranger) = (world.start(1, stamp), world.start(4, 5));
-    world.see(&mut stranger, &[(90_000, Sight::Blocked(Failover))]);
+    world.see(&mut stranger, &[(90_000, Observation::Blocked(Failover))]);
     assert_eq!(world.tell(&mut stranger, 95_000), []);
-    world.see(&mut member, &[(90_000, Sight::Blocked(Failover)), (90_500, Sight::Writable)]);
+    world.see(&mut member, &[(90_000, Observation::Blocked(Failover)), (90_500, Observation::Writable)]);
     assert_eq!(world.tell(&mut member, 95_000), [(700, Some(90_500), NodesStopped)]);
 }
 
@@ -110,14 +116,17 @@ fn a_stop_counts_from_what_members_had_accounted_for() {
 fn a_voters_restart_or_deafness_and_a_creation_are_no_interruptions() {
     let mut world = World::new();
     let mut voter = world.start(2, 100);
-    let deaf = Sight::Following { heard_ago_ms: None, is_streaming: true };
+    let deaf = Observation::Following { heard_ago_ms: None, is_streaming: true };
     world.see(&mut voter, &[(900, SILENT), (1_000, HEARING), (500_000, deaf)]);
     assert_eq!(voter.accounted_until(&world.map, 500_000), 470_000);
     assert_eq!(world.tell(&mut voter, 500_000), []);
     let mut primary = world.start(1, 0);
-    world.see(&mut primary, &[(10, Sight::Creating), (20, Sight::Blocked(Failover)), (30, Sight::Writable)]);
+    world.see(
+        &mut primary,
+        &[(10, Observation::Creating), (20, Observation::Blocked(Failover)), (30, Observation::Writable)],
+    );
     assert_eq!(world.tell(&mut primary, 5_000), []);
-    primary.sample(&world.map, std::iter::empty(), 8_000, true, |_| Sight::Writable);
+    primary.sample(&world.map, std::iter::empty(), 8_000, true, |_| Observation::Writable);
     assert_eq!(world.tell(&mut primary, 8_000), [(30, Some(8_000), NodesStopped)], "but a suspension is");
 }
 
@@ -125,11 +134,15 @@ fn a_voters_restart_or_deafness_and_a_creation_are_no_interruptions() {
 fn reports_that_wait_are_bounded_and_lose_no_time() {
     let world = World::new();
     let mut primary = world.start(1, 0);
-    world.see(&mut primary, &[(0, Sight::Writable)]);
+    world.see(&mut primary, &[(0, Observation::Writable)]);
     for at in (1..=100).map(|round| round * 100) {
         world.see(
             &mut primary,
-            &[(at, Sight::Writable), (at + 5, Sight::Blocked(Disk)), (at + 9, Sight::Writable)],
+            &[
+                (at, Observation::Writable),
+                (at + 5, Observation::Blocked(Disk)),
+                (at + 9, Observation::Writable),
+            ],
         );
     }
     let untold: Vec<Interruption> = primary.untold(&world.map, 20_000).into_iter().map(|(_, r)| r).collect();
@@ -142,30 +155,30 @@ fn reports_that_wait_are_bounded_and_lose_no_time() {
 fn a_commit_needs_an_open_gate_a_lease_a_voter_and_a_disk() {
     let world = World::new();
     let app = &world.map.databases[&world.app];
-    let sight = |node, app: &Database, pulse: &ReplicaPulse, is_open, is_leased| {
+    let observation = |node, app: &Database, pulse: &ReplicaPulse, is_open, is_leased| {
         let evidence = Evidence { pulse: Some(pulse), is_open, is_leased, granted_ago_ms: Some(60_000) };
-        sight::of(NodeId(node), app, &evidence)
+        observation::of(NodeId(node), app, &evidence)
     };
     let voter = *app.current.voters.first().unwrap();
     let well = ReplicaPulse { leads: true, followers: [voter].into(), ..ReplicaPulse::default() };
-    assert_eq!(sight(1, app, &well, true, true), Sight::Writable);
-    assert_eq!(sight(2, app, &ReplicaPulse::default(), false, false), SILENT);
+    assert_eq!(observation(1, app, &well, true, true), Observation::Writable);
+    assert_eq!(observation(2, app, &ReplicaPulse::default(), false, false), SILENT);
 
     let switching = Database { phase: Phase::Switching { coordinator: NodeId(1), to: None }, ..app.clone() };
     let lone = Database { current: Configuration::lone(app.current.primary), ..app.clone() };
     let mut hung = app.clone();
     hung.replicas.get_mut(&voter).unwrap().state = ReplicaState::Down { since_ms: 0 };
     for (seen, cause) in [
-        (sight(1, app, &well, false, true), Failover),
-        (sight(1, app, &ReplicaPulse { leads: false, ..well.clone() }, true, true), Failover),
-        (sight(1, app, &well, true, false), NoVoter),
-        (sight(1, app, &ReplicaPulse { followers: [].into(), ..well.clone() }, true, true), NoVoter),
-        (sight(1, &hung, &well, true, true), NoVoter),
-        (sight(1, app, &ReplicaPulse { is_disk_unwritable: true, ..well.clone() }, true, true), Disk),
-        (sight(1, &switching, &well, false, true), Switchover),
-        (sight(1, &lone, &well, true, true), ForcedRecovery),
+        (observation(1, app, &well, false, true), Failover),
+        (observation(1, app, &ReplicaPulse { leads: false, ..well.clone() }, true, true), Failover),
+        (observation(1, app, &well, true, false), NoVoter),
+        (observation(1, app, &ReplicaPulse { followers: [].into(), ..well.clone() }, true, true), NoVoter),
+        (observation(1, &hung, &well, true, true), NoVoter),
+        (observation(1, app, &ReplicaPulse { is_disk_unwritable: true, ..well.clone() }, true, true), Disk),
+        (observation(1, &switching, &well, false, true), Switchover),
+        (observation(1, &lone, &well, true, true), ForcedRecovery),
     ] {
-        assert_eq!(seen, Sight::Blocked(cause));
+        assert_eq!(seen, Observation::Blocked(cause));
     }
 }
 

@@ -49,7 +49,7 @@ impl Admission {
         let checked = map.roster.check_token(&token, &key, unix_ms());
         if !is_current {
             // Only a token's holder is told the names of nodes.
-            let who = if checked.is_ok() { self.context.attendance().await.shortfall() } else { None };
+            let who = if checked.is_ok() { self.context.reachability().await.shortfall() } else { None };
             let why = who.unwrap_or_else(|| "it is starting, or has no majority".to_owned());
             return Err(Unavailable(format!("the cluster cannot take a node now: {why}")));
         }
@@ -69,7 +69,7 @@ impl Admission {
     async fn outline(&self, map: &PartitionMap, key: &Fingerprint) -> EnrolmentOutcome {
         let id = map.cluster.ok_or_else(|| Unavailable("the cluster has no id yet".to_owned()))?;
         let (answering, addresses) =
-            (self.context.attendance().await.answering, self.link.directory.addresses());
+            (self.context.reachability().await.answering, self.link.directory.addresses());
         let holders = &key_holders(&self.link, &self.map) & &answering;
         if self.link.signers(&holders).await.is_empty() {
             return Err(Refused(

@@ -10,7 +10,7 @@ pub mod supervisor;
 pub use quorate_admin::restart as order;
 
 use link::{SupervisorLink, SupervisorRequest};
-use order::{InstalledPrograms, ProgramStatus, RestartOrder, TrialState};
+use order::{InstalledPrograms, ProgramStatus, RestartRequest, TrialState};
 use parking_lot::Mutex;
 use quorate_reconfig_agent::instance::Postgres;
 use std::path::PathBuf;
@@ -38,12 +38,12 @@ impl Restarter {
         Arc::new(Restarter { pg_bin, postgres: versions(postgres), supervisor, state, leave })
     }
 
-    pub async fn obey(&self, order: RestartOrder) -> Result<ProgramStatus, String> {
+    pub async fn obey(&self, order: RestartRequest) -> Result<ProgramStatus, String> {
         let mut installed = None;
         match order {
-            RestartOrder::Report => {}
-            RestartOrder::Inspect => installed = Some(self.inspect().await),
-            RestartOrder::Try { seconds } => {
+            RestartRequest::Report => {}
+            RestartRequest::Inspect => installed = Some(self.inspect().await),
+            RestartRequest::Try { seconds } => {
                 let mut state = self.state.lock();
                 if *state == TrialState::OnTrial || self.leave.is_cancelled() {
                     return Err("it is on trial or stopping".to_owned());
@@ -52,11 +52,11 @@ impl Restarter {
                 *state = TrialState::Restarting { seconds };
                 self.leave.cancel();
             }
-            RestartOrder::Extend => self.tell_of_trial(SupervisorRequest::Extend).await?,
-            RestartOrder::GoBack => self.tell_of_trial(SupervisorRequest::GoBack).await?,
+            RestartRequest::Extend => self.tell_of_trial(SupervisorRequest::Extend).await?,
+            RestartRequest::GoBack => self.tell_of_trial(SupervisorRequest::GoBack).await?,
             // The answer to an earlier order may have been lost.
-            RestartOrder::Keep if *self.state.lock() == TrialState::Settled => {}
-            RestartOrder::Keep => {
+            RestartRequest::Keep if *self.state.lock() == TrialState::Settled => {}
+            RestartRequest::Keep => {
                 self.tell_of_trial(SupervisorRequest::Keep).await?;
                 *self.state.lock() = TrialState::Settled;
             }

@@ -6,11 +6,11 @@ use crate::store::{PublishedMap, Store, StoreLocation};
 use crate::types::{LogId, Membership, ProposalResult, RaftEntry, Vote};
 use crate::wire::{AppendReply, MapRequest, MapResponse, RaftRequest, SnapshotReply, VoteReply};
 use openraft::{EmptyNode, SnapshotMeta};
-use quorate_model::access::AccessBook;
+use quorate_model::access::AccessState;
 use quorate_model::availability::Availability;
-use quorate_model::backups::BackupBook;
+use quorate_model::backups::BackupState;
 use quorate_model::shared::{ChunkedMap, CopyOnWrite};
-use quorate_model::tenants::TenantBook;
+use quorate_model::tenants::TenantState;
 use quorate_model::{
     ClusterId, Command, Database, DatabaseId, DatabaseTable, Event, Facts, Fleet, NodeId, NodeRecord,
     Objectives, Operation, OperationId, PartitionMap, Roster, Server, ServerId,
@@ -33,9 +33,9 @@ struct Snapshot {
     objectives: Objectives,
     fleet: Fleet,
     availability: Availability,
-    access: CopyOnWrite<AccessBook>,
-    tenants: TenantBook,
-    backups: BackupBook,
+    access: CopyOnWrite<AccessState>,
+    tenants: TenantState,
+    backups: BackupState,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,9 +109,9 @@ fn recorded_snapshots() {
         .postcard::<Server>("server")
         .postcard::<Fleet>("fleet")
         .postcard::<Availability>("availability")
-        .postcard::<AccessBook>("access")
-        .postcard::<TenantBook>("tenants")
-        .postcard::<BackupBook>("backups");
+        .postcard::<AccessState>("access")
+        .postcard::<TenantState>("tenants")
+        .postcard::<BackupState>("backups");
     for format in legacy::FIRST..legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }

@@ -32,7 +32,7 @@ pub fn withhold_excess(changes: &mut [RoleChange], server: &ServerRoles) -> Vec<
     names
 }
 
-/// A database's roles after the last look.
+/// A database's roles after the last sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Baseline {
     /// Of the server's roles. An older map says nothing about this database.
@@ -75,7 +75,7 @@ impl Baseline {
         self.roles.iter().filter_map(|(oid, known)| Some((self.successor(*oid, held)?.oid, known))).collect()
     }
 
-    /// What has happened since the last look.
+    /// What has happened since the last sync.
     ///
     /// A database's own role counts only if the admin login has `mentioned` it. It may be another person than its
     /// namesake elsewhere, whose password it must not set by changing its own.

@@ -17,8 +17,8 @@ fn held(roles: &[(u32, &str, &str)]) -> HeldRoles {
     }
 }
 
-/// One look, up to its statements.
-fn look(
+/// One sync, up to its statements.
+fn sync(
     baseline: &mut Baseline,
     held: &HeldRoles,
     server: &mut ServerRoles,
@@ -45,29 +45,29 @@ fn an_older_role_stays_its_databases_until_the_admin_login_changes_it() {
     let (here, there) = (held(&[(2, "max", "password=a")]), held(&[(7, "max", "password=b")]));
     let (mut ours, mut theirs, mut server) = (first(&here), first(&there), ServerRoles::default());
     let by_itself = held(&[(2, "max", "password=c")]);
-    assert!(look(&mut ours, &by_itself, &mut server, &[]).is_empty() && server.roles.is_empty());
-    assert!(look(&mut theirs, &there, &mut server, &[]).is_empty());
+    assert!(sync(&mut ours, &by_itself, &mut server, &[]).is_empty() && server.roles.is_empty());
+    assert!(sync(&mut theirs, &there, &mut server, &[]).is_empty());
 
     assert!(
-        look(&mut ours, &held(&[(2, "moritz", "password=d")]), &mut server, &["max", "moritz"]).is_empty()
+        sync(&mut ours, &held(&[(2, "moritz", "password=d")]), &mut server, &["max", "moritz"]).is_empty()
     );
     assert_eq!(
-        look(&mut theirs, &there, &mut server, &[]),
+        sync(&mut theirs, &there, &mut server, &[]),
         [r#"ALTER ROLE "max" RENAME TO "moritz""#, r#"ALTER ROLE "moritz" PASSWORD 'd'"#]
     );
     // A database that has missed all of it.
-    assert!(look(&mut ours, &held(&[]), &mut server, &["moritz"]).is_empty());
-    assert_eq!(look(&mut theirs, &there, &mut server, &[]), [r#"DROP ROLE "max""#]);
+    assert!(sync(&mut ours, &held(&[]), &mut server, &["moritz"]).is_empty());
+    assert_eq!(sync(&mut theirs, &there, &mut server, &[]), [r#"DROP ROLE "max""#]);
 }
 
 #[test]
 fn changes_of_different_fields_in_two_databases_both_hold() {
     let (before, mut server) = (held(&[(2, "max", "password=a login=true")]), ServerRoles::default());
     let (mut ours, mut theirs) = (first(&held(&[])), first(&held(&[])));
-    look(&mut ours, &before, &mut server, &[]);
-    look(&mut theirs, &before, &mut server, &[]);
-    look(&mut ours, &held(&[(2, "max", "password=b login=true")]), &mut server, &[]);
-    let steps = look(&mut theirs, &held(&[(2, "max", "password=a login=false")]), &mut server, &[]);
+    sync(&mut ours, &before, &mut server, &[]);
+    sync(&mut theirs, &before, &mut server, &[]);
+    sync(&mut ours, &held(&[(2, "max", "password=b login=true")]), &mut server, &[]);
+    let steps = sync(&mut theirs, &held(&[(2, "max", "password=a login=false")]), &mut server, &[]);
     assert_eq!(steps, [r#"ALTER ROLE "max" PASSWORD 'b'"#]);
     assert_eq!(server.named("max").map(|(_, fields)| fields.get("login")), Some("false"));
 }
@@ -75,9 +75,9 @@ fn changes_of_different_fields_in_two_databases_both_hold() {
 #[test]
 fn no_membership_passes_to_a_later_role_of_that_name() {
     let (mut ours, mut server) = (first(&held(&[])), ServerRoles::default());
-    look(&mut ours, &held(&[(2, "readers", ""), (3, "max", "in.readers=m")]), &mut server, &[]);
-    look(&mut ours, &held(&[(3, "max", "")]), &mut server, &[]);
-    assert!(look(&mut ours, &held(&[(3, "max", ""), (4, "readers", "")]), &mut server, &[]).is_empty());
+    sync(&mut ours, &held(&[(2, "readers", ""), (3, "max", "in.readers=m")]), &mut server, &[]);
+    sync(&mut ours, &held(&[(3, "max", "")]), &mut server, &[]);
+    assert!(sync(&mut ours, &held(&[(3, "max", ""), (4, "readers", "")]), &mut server, &[]).is_empty());
 }
 
 #[test]
@@ -85,23 +85,23 @@ fn a_tenant_reaches_no_role_that_an_operator_has_made_strong() {
     let (mut ours, mut server) = (first(&held(&[])), ServerRoles::default());
     let mut here = held(&[(2, "ops", "password=a"), (3, "max", "in.ops=m")]);
     here.all[1].is_foreign = false;
-    look(&mut ours, &here, &mut server, &[]);
+    sync(&mut ours, &here, &mut server, &[]);
     let there = held(&[(9, "ops", "password=secret")]);
-    assert_eq!(look(&mut first(&there), &there, &mut server, &[]), [r#"CREATE ROLE "max""#]);
+    assert_eq!(sync(&mut first(&there), &there, &mut server, &[]), [r#"CREATE ROLE "max""#]);
 }
 
 #[test]
 fn two_roles_swap_their_names_while_a_membership_ends() {
     let before = held(&[(2, "blue", ""), (3, "green", ""), (4, "max", "in.blue=m"), (5, "eve", "in.blue=m")]);
     let (mut ours, mut theirs, mut server) = (first(&held(&[])), first(&held(&[])), ServerRoles::default());
-    look(&mut ours, &before, &mut server, &[]);
-    look(&mut theirs, &before, &mut server, &[]);
+    sync(&mut ours, &before, &mut server, &[]);
+    sync(&mut theirs, &before, &mut server, &[]);
     let after = held(&[(2, "green", ""), (3, "blue", ""), (4, "max", "in.green=m"), (5, "eve", "")]);
-    assert_eq!(look(&mut ours, &after, &mut server, &[]), [""; 0]);
+    assert_eq!(sync(&mut ours, &after, &mut server, &[]), [""; 0]);
     let mut there = before.clone();
     there.all[4].grants = vec![("blue".into(), "demo".into())];
     assert_eq!(
-        look(&mut theirs, &there, &mut server, &[]),
+        sync(&mut theirs, &there, &mut server, &[]),
         [
             r#"ALTER ROLE "blue" RENAME TO "quorate renames 2""#,
             r#"ALTER ROLE "green" RENAME TO "quorate renames 3""#,
@@ -118,7 +118,7 @@ fn a_role_cannot_fill_its_servers_room() {
     for round in 0..100 {
         let long = "x".repeat(100 * round);
         let fields = format!("login=true set.a.{long}==1 password={long}x");
-        look(&mut ours, &held(&[(2, "max", &fields)]), &mut server, &[]);
+        sync(&mut ours, &held(&[(2, "max", &fields)]), &mut server, &[]);
     }
     let fields = server.named("max").into_iter().flat_map(|(_, fields)| &fields.0);
     assert!((1_000..5_000).contains(&fields.map(|(field, value)| field.len() + value.len()).sum::<usize>()));

@@ -4,7 +4,7 @@ use super::pieces::{Piece, PieceCursor, pieces, span};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DatabaseOrder {
+pub enum DatabaseStatement {
     /// Options that say `DEFAULT` are left out. `CONNECTION LIMIT` is `connection_limit`.
     Create {
         name: String,
@@ -30,16 +30,16 @@ pub enum DatabaseOrder {
 
 /// A syntax error, with the token that it is at.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OrderSyntaxError(pub Option<String>);
+pub struct StatementSyntaxError(pub Option<String>);
 
-impl DatabaseOrder {
+impl DatabaseStatement {
     /// Of one statement.
-    pub fn parse(text: &str) -> Result<DatabaseOrder, OrderSyntaxError> {
+    pub fn parse(text: &str) -> Result<DatabaseStatement, StatementSyntaxError> {
         let all = Vec::from_iter(pieces(text.as_bytes()));
         let mut cursor = PieceCursor(&all);
         let order = read(text.as_bytes(), &mut cursor).filter(|_| cursor.is_at_end());
         order.ok_or_else(|| {
-            OrderSyntaxError(cursor.take().map(|piece| String::from_utf8_lossy(piece.raw).into_owned()))
+            StatementSyntaxError(cursor.take().map(|piece| String::from_utf8_lossy(piece.raw).into_owned()))
         })
     }
 }
@@ -63,7 +63,7 @@ pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
     }
 }
 
-pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrder> {
+pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
     let whole = *cursor;
     if cursor.accept("create database") {
         return read_create(cursor);
@@ -71,16 +71,19 @@ pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrd
     if cursor.accept("drop database") {
         let (if_exists, name) = (cursor.accept("if exists"), cursor.name()?);
         let force = cursor.accept("with ( force )") || cursor.accept("( force )");
-        return Some(DatabaseOrder::Drop { name, if_exists, force });
+        return Some(DatabaseStatement::Drop { name, if_exists, force });
     }
     if cursor.accept("alter database") {
         let name = cursor.name()?;
         if cursor.accept("rename to") {
-            return Some(DatabaseOrder::Rename { name, to: cursor.name()? });
+            return Some(DatabaseStatement::Rename { name, to: cursor.name()? });
         }
         if cursor.accept("owner to") {
             let is_me = cursor.accept("current_user|current_role|session_user");
-            return Some(DatabaseOrder::Owner { name, to: if is_me { None } else { Some(cursor.name()?) } });
+            return Some(DatabaseStatement::Owner {
+                name,
+                to: if is_me { None } else { Some(cursor.name()?) },
+            });
         }
         *cursor = whole;
     }
@@ -98,10 +101,10 @@ pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrd
         let quoted = name.replace('"', "\"\"");
         (name, format!("{before} \"{quoted}\" {after}"))
     };
-    Some(DatabaseOrder::Within(names.into_iter().map(statement).collect()))
+    Some(DatabaseStatement::Within(names.into_iter().map(statement).collect()))
 }
 
-fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrder> {
+fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
     let (name, mut options) = (cursor.name()?, BTreeMap::new());
     cursor.accept("with");
     while !cursor.is_at_end() {
@@ -114,5 +117,5 @@ fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrder> {
             return None;
         }
     }
-    Some(DatabaseOrder::Create { name, options })
+    Some(DatabaseStatement::Create { name, options })
 }

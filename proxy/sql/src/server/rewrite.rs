@@ -1,6 +1,6 @@
 //! Finds the statements that concern the logical server in a text, and replaces those that PostgreSQL cannot carry out.
 
-use super::order::{self, DatabaseOrder};
+use super::order::{self, DatabaseStatement};
 use super::pieces::{Piece, PieceCursor, pieces, span};
 use crate::guard::GuardToken;
 
@@ -197,9 +197,11 @@ impl Rewriter<'_> {
     fn stays_here(&self, text: &[u8], statement: &[Piece<'_>]) -> bool {
         let RewriteContext { database, user, .. } = *self.context;
         match order::read(text, &mut PieceCursor(statement)) {
-            Some(DatabaseOrder::Within(all)) => all.iter().all(|(name, _)| name == database),
+            Some(DatabaseStatement::Within(all)) => all.iter().all(|(name, _)| name == database),
             // A restore says this, also within a transaction, of the database that it has created.
-            Some(DatabaseOrder::Owner { name, to }) => name == database && to.is_some_and(|to| to == user),
+            Some(DatabaseStatement::Owner { name, to }) => {
+                name == database && to.is_some_and(|to| to == user)
+            }
             _ => false,
         }
     }

@@ -79,23 +79,23 @@ fn orders_are_read_as_postgresql_reads_them() {
     let options =
         [("connection_limit", "-1"), ("encoding", "UTF8"), ("owner", "Max"), ("template", "template0")];
     assert_eq!(
-        DatabaseOrder::parse(
+        DatabaseStatement::parse(
             "create database Shop with owner = \"Max\" encoding 'UTF8' TEMPLATE template0 tablespace default connection limit -1"
         ),
-        Ok(DatabaseOrder::Create {
+        Ok(DatabaseStatement::Create {
             name: "shop".into(),
             options: options.map(|(n, v)| (n.into(), v.into())).into()
         })
     );
     assert_eq!(
-        DatabaseOrder::parse("DROP DATABASE IF EXISTS \"a\"\"b\" WITH (FORCE)"),
-        Ok(DatabaseOrder::Drop { name: "a\"b".into(), if_exists: true, force: true })
+        DatabaseStatement::parse("DROP DATABASE IF EXISTS \"a\"\"b\" WITH (FORCE)"),
+        Ok(DatabaseStatement::Drop { name: "a\"b".into(), if_exists: true, force: true })
     );
     let within =
         ["a", "b"].map(|name| (name.to_owned(), format!("revoke temp on database \"{name}\" from x")));
     assert_eq!(
-        DatabaseOrder::parse("revoke temp on database a, B from x"),
-        Ok(DatabaseOrder::Within(within.into()))
+        DatabaseStatement::parse("revoke temp on database a, B from x"),
+        Ok(DatabaseStatement::Within(within.into()))
     );
     for (text, at) in [
         ("create database a.b", Some(".")),
@@ -103,7 +103,11 @@ fn orders_are_read_as_postgresql_reads_them() {
         ("drop database a, b", Some(",")),
         ("create database a owner x owner y", Some("owner")),
     ] {
-        assert_eq!(DatabaseOrder::parse(text), Err(OrderSyntaxError(at.map(str::to_owned))), "{text}");
+        assert_eq!(
+            DatabaseStatement::parse(text),
+            Err(StatementSyntaxError(at.map(str::to_owned))),
+            "{text}"
+        );
     }
 }
 
@@ -143,7 +147,7 @@ proptest! {
         words in prop::collection::vec(prop::sample::select(&WORDS[..]), 0..12),
     ) {
         let text = words.join(" ");
-        let _ = DatabaseOrder::parse(&text);
+        let _ = DatabaseStatement::parse(&text);
         if let Some(other) = rewritten(&text, true) {
             let count = |text: &str| pieces(text.as_bytes()).filter(|piece| piece.is(";")).count();
             prop_assert!(may_concern_server(text.as_bytes(), false));

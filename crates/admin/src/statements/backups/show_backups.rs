@@ -104,7 +104,7 @@ fn live_row(
     status: Option<&ArchiveStatus>,
 ) -> ResultRow {
     let trouble = status.and_then(|status| status.trouble.clone());
-    let complaint = record.and_then(|record| crate::unwell::of_archive(database, record));
+    let complaint = record.and_then(|record| crate::problems::of_archive(database, record));
     let has_base = record.and_then(|record| record.contents_of(database)?.base).is_some();
     let (state, detail) = match (trouble, complaint) {
         _ if record.is_none() && map.archive_policy(database).address.is_none() => {

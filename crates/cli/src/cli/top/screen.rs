@@ -187,9 +187,9 @@ impl Screen {
     fn headline(&self, width: usize) -> String {
         let Some(cluster) = self.snapshot.status.first() else { return String::new() };
         let count = |subject| {
-            self.snapshot.unwell(subject).values().filter(|row| row.text("severity") != "note").count()
+            self.snapshot.problems(subject).values().filter(|row| row.text("severity") != "note").count()
         };
-        let unwell = match (count("node"), count("database")) {
+        let problems = match (count("node"), count("database")) {
             (0, 0) => String::new(),
             (nodes, databases) => format!("; unwell nodes: {nodes}, databases: {databases}"),
         };
@@ -200,7 +200,7 @@ impl Screen {
             time.get(11..19).unwrap_or_default()
         );
         let room = width.saturating_sub(right.len());
-        let left = fit(&format!("{}: {}{unwell}", cluster.text("name"), cluster.text("state")), room);
+        let left = fit(&format!("{}: {}{problems}", cluster.text("name"), cluster.text("state")), room);
         format!("{left:<room$}{right}")
     }
 

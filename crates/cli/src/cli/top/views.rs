@@ -82,7 +82,7 @@ impl View {
 
 impl TopSnapshot {
     /// The worst complaint about each.
-    pub fn unwell(&self, subject: &str) -> BTreeMap<&str, &OutputRecord> {
+    pub fn problems(&self, subject: &str) -> BTreeMap<&str, &OutputRecord> {
         self.status
             .iter()
             .rev()
@@ -93,7 +93,7 @@ impl TopSnapshot {
 }
 
 fn databases(snapshot: &TopSnapshot) -> Vec<ViewRow> {
-    let (mut unwell, idle) = (snapshot.unwell("database"), OutputRecord::default());
+    let (mut problems, idle) = (snapshot.problems("database"), OutputRecord::default());
     let row = |name: &str, of: &OutputRecord, complaint: Option<&OutputRecord>| {
         let state = complaint.map_or("ok".to_owned(), |of| match (of.text("state"), of.text("severity")) {
             ("open", "degraded") => format!("{} copies", of.text("copies")),
@@ -111,9 +111,9 @@ fn databases(snapshot: &TopSnapshot) -> Vec<ViewRow> {
     let mut rows = Vec::new();
     for of in &snapshot.activity {
         let name = format!("{}.{}", of.text("server"), of.text("database"));
-        rows.push(row(&name, of, unwell.remove(name.as_str())));
+        rows.push(row(&name, of, problems.remove(name.as_str())));
     }
-    rows.extend(unwell.into_iter().map(|(name, complaint)| row(name, &idle, Some(complaint))));
+    rows.extend(problems.into_iter().map(|(name, complaint)| row(name, &idle, Some(complaint))));
     rows
 }
 

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::backups::{ArchiveContents, BaseNote, NewRestore, Replacement, RestoreOrder, WrappedKeys};
+use crate::backups::{ArchiveContents, BaseNote, NewRestore, Replacement, RestoreSpec, WrappedKeys};
 use crate::unstored_end::UnstoredEnd;
 use crate::{
     Command, DatabaseChange, Lsn, NodeId, NodeRecord, OperationId, OperationState, OperationStep,
@@ -73,7 +73,7 @@ fn restore(map: &mut PartitionMap, name: &str, replaces: Option<(DatabaseId, boo
     let replaces =
         replaces.map(|(database, only_if_lost)| Replacement { database, only_if_lost, by: "x".into() });
     let order =
-        RestoreOrder { source: place("/a"), branch: "b".into(), end: Lsn(1), is_same_server: true, replaces };
+        RestoreSpec { source: place("/a"), branch: "b".into(), end: Lsn(1), is_same_server: true, replaces };
     let (server, name, placement) = ("s".to_owned(), name.to_owned(), [1, 2, 3].map(NodeId).into());
     let (facts, options) = Default::default();
     let new = NewRestore { server, name, former_server: None, placement, facts, options, order, now_ms: 0 };

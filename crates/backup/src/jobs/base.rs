@@ -1,6 +1,6 @@
 //! A base backup of this standby.
 
-use super::{ChoreRun, SurveyReason};
+use super::{JobRun, SurveyReason};
 use crate::context::StoreLane;
 use crate::schedule::is_base_damaged;
 use quorate_archive::base::{self, BaseProgress, BaseSource};
@@ -8,7 +8,7 @@ use quorate_archive::error::ArchiveError;
 use quorate_model::disk::Size;
 use tokio::sync::watch;
 
-impl ChoreRun {
+impl JobRun {
     /// `None` if the standby was stopped or promoted meanwhile, which is no fault of the backup.
     pub(super) async fn take_base(&self) -> Option<Result<bool, String>> {
         let instance = &self.kept.instance;

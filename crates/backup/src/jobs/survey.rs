@@ -1,10 +1,10 @@
 //! Lists an archive, lets retention delete, and tells the map what can be restored.
 
-use super::{ChoreRun, SurveyReason};
+use super::{JobRun, SurveyReason};
 use crate::context::{StoreLane, shortened};
 use crate::opening::OpenBranch;
 use crate::summary::span;
-use crate::{figures, summary};
+use crate::{metrics, summary};
 use quorate_archive::archive::data_loss_of;
 use quorate_archive::catalogue::Catalogue;
 use quorate_archive::error::ArchiveResult;
@@ -15,7 +15,7 @@ use quorate_clock::unix_ms;
 use quorate_model::EventKind;
 use quorate_model::backups::{ArchiveContents, ArchiveNote, LogGap};
 
-impl ChoreRun {
+impl JobRun {
     /// True if log is missing that the archiver may still have. A gap is told only after it has tried.
     pub(super) async fn survey(&self, reason: SurveyReason, prunes: bool) -> Result<bool, String> {
         let (mut found, is_cut_short, pruned) = self.list(prunes).await.map_err(|error| error.to_string())?;
@@ -29,7 +29,7 @@ impl ChoreRun {
             found.gaps.retain(is_told);
         }
         let event = found.gaps.iter().rfind(|gap| !is_told(gap)).map(|gap| {
-            figures::count_gap();
+            metrics::count_gap();
             let (from, to, since) = (gap.from, gap.to, moment(gap.from_ms as i64 * 1_000));
             let reason = format!("the log from {from} to {to} is lost: nothing after {since} can be restored up to the next base backup");
             (EventKind::ArchiveGap, reason)

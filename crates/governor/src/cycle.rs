@@ -24,7 +24,7 @@ struct Mark {
     tenants: BTreeMap<DatabaseId, Judged>,
 }
 
-pub struct Judge {
+pub struct Cycle {
     config: ThrottleConfig,
     log_space: Thresholds,
     machine: BTreeMap<Resource, (ResourceCycle, Option<Pressure>)>,
@@ -79,8 +79,8 @@ fn disk_thresholds(config: &ThrottleConfig, total_bytes: u64) -> Thresholds {
     Thresholds { soft: of(config.disk_soft_percent), hard: of(config.disk_hard_percent) }
 }
 
-impl Judge {
-    pub fn new(config: &ThrottleConfig, limits: &InstanceLimits) -> Judge {
+impl Cycle {
+    pub fn new(config: &ThrottleConfig, limits: &InstanceLimits) -> Cycle {
         let resources = [
             Resource::DataSpace,
             Resource::LogWriteDelay,
@@ -89,7 +89,7 @@ impl Judge {
             Resource::Memory,
         ];
         let mib = |value: u32| u64::from(value) << 20;
-        Judge {
+        Cycle {
             config: config.clone(),
             log_space: Thresholds {
                 soft: 2 * mib(limits.max_wal_size_mib),
@@ -172,9 +172,9 @@ impl Judge {
         attention.memory = memory.is_some_and(|(available, thresholds)| available < 2 * thresholds.soft);
         for (resource, reading) in [(Resource::DataSpace, space), (Resource::Memory, memory)] {
             let Some((cycle, pressure)) = self.machine.get_mut(&resource) else { continue };
-            let judge =
+            let evaluate =
                 if resource == Resource::DataSpace { Pressure::of_space } else { Pressure::of_memory };
-            *pressure = reading.and_then(|(free, thresholds)| judge(free, thresholds, *pressure));
+            *pressure = reading.and_then(|(free, thresholds)| evaluate(free, thresholds, *pressure));
             attention.is_short_of_memory |= resource == Resource::Memory && pressure.is_some();
             cycle.step(now_ms, *pressure, &self.last_step.loads(resource, now_ms, all));
         }
@@ -272,7 +272,7 @@ mod tests {
 
     /// Thirty seconds in which database 1 works hard and 2 hardly. Returns the codes of each, and whether the node is busy.
     fn ruling(objective: Objective, readings: Readings, needed_log_bytes: u64) -> (Vec<(u64, u32)>, bool) {
-        let mut judge = Judge::new(&ThrottleConfig::default(), &InstanceLimits::default());
+        let mut cycle = Cycle::new(&ThrottleConfig::default(), &InstanceLimits::default());
         let mut step = |second: u64| {
             let judged = |(id, load): (u64, u64)| {
                 let total = second * load;
@@ -288,7 +288,7 @@ mod tests {
                     Tenant { database: DatabaseId(id), objective, is_primary: true, ..Tenant::default() };
                 Judged { tenant, usage, log_position: Some(total) }
             };
-            judge.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))
+            cycle.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))
         };
         let rulings: Vec<Ruling> = (1..=30).map(&mut step).collect();
         let mut codes: Vec<_> =

@@ -1,4 +1,4 @@
-//! What is unwell in a cluster, and what it waits for. Pure.
+//! The problems of a cluster, and what each waits for. Pure.
 
 use super::context::RingRow;
 use super::timestamp::iso8601;

@@ -5,11 +5,11 @@ mod proof;
 mod survey;
 
 use crate::context::{BackupNode, KeptReplica, shortened};
-use crate::{figures, schedule};
+use crate::{metrics, schedule};
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::backups::settings::ArchivePolicy;
-use quorate_model::backups::{ArchiveNote, ArchiveRecord, ErrandKind};
+use quorate_model::backups::{ArchiveNote, ArchiveRecord, RequestedJobKind};
 use quorate_model::{Database, EventKind, Lsn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,33 +37,33 @@ pub enum SurveyReason {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ChoreKind {
-    Errand(ErrandKind),
+enum JobKind {
+    RequestedJob(RequestedJobKind),
     Survey { reason: SurveyReason, prunes: bool },
 }
 
-/// A chore that is due, with this node's turn for it.
-pub struct ChoreOffer(ChoreKind, OwnedSemaphorePermit);
+/// A job that is due, with this node's turn for it.
+pub struct JobOffer(JobKind, OwnedSemaphorePermit);
 
-impl ChoreKind {
+impl JobKind {
     /// Its pause, and the label of its metric.
     fn index(self) -> (usize, &'static str) {
         match self {
-            ChoreKind::Errand(ErrandKind::Base) => (0, "base"),
-            ChoreKind::Errand(ErrandKind::Proof) => (1, "proof"),
-            ChoreKind::Survey { .. } => (2, "survey"),
+            JobKind::RequestedJob(RequestedJobKind::Base) => (0, "base"),
+            JobKind::RequestedJob(RequestedJobKind::Proof) => (1, "proof"),
+            JobKind::Survey { .. } => (2, "survey"),
         }
     }
 }
 
-impl ChoreOffer {
+impl JobOffer {
     pub fn name(&self) -> &'static str {
         ["base backup", "proof", "survey"][self.0.index().0]
     }
 }
 
-/// What a chore works with.
-struct ChoreRun {
+/// What a job works with.
+struct JobRun {
     node: Arc<BackupNode>,
     kept: Arc<KeptReplica>,
     record: ArchiveRecord,
@@ -74,7 +74,7 @@ struct ChoreRun {
 }
 
 struct RunningChore {
-    kind: ChoreKind,
+    kind: JobKind,
     /// True if the archiver should list the store again.
     task: JoinHandle<Result<bool, String>>,
     progress: Arc<Mutex<String>>,
@@ -83,7 +83,7 @@ struct RunningChore {
 
 /// Dropping it stops what runs.
 #[derive(Default)]
-pub struct Chores {
+pub struct Jobs {
     running: Option<RunningChore>,
     /// The primary's node has yet to hear that one has ended.
     has_ended: bool,
@@ -96,13 +96,13 @@ pub struct Chores {
     routine: Option<(Instant, Option<Instant>)>,
 }
 
-impl Chores {
+impl Jobs {
     pub fn want_survey(&mut self, reason: SurveyReason) {
         let wait = if reason == SurveyReason::Gap { GAP_WAIT } else { Duration::ZERO };
         self.survey = self.survey.max(Some((reason, Instant::now() + wait)));
         // A proof may take hours, and a gap lasts until it is surveyed.
         let is_in_the_way = |running: &mut RunningChore| {
-            reason == SurveyReason::Gap && running.kind == ChoreKind::Errand(ErrandKind::Proof)
+            reason == SurveyReason::Gap && running.kind == JobKind::RequestedJob(RequestedJobKind::Proof)
         };
         self.has_ended |= self.running.take_if(is_in_the_way).is_some();
     }
@@ -119,7 +119,7 @@ impl Chores {
         self.has_ended = false;
     }
 
-    /// Takes the result of a chore that has ended. True if the archiver should list the store again.
+    /// Takes the result of a job that has ended. True if the archiver should list the store again.
     pub async fn collect(&mut self) -> bool {
         let Some(RunningChore { kind, task, .. }) =
             self.running.take_if(|running| running.task.is_finished())
@@ -133,15 +133,15 @@ impl Chores {
         self.has_ended = true;
         if let Err(error) = &result {
             tracing::warn!(work, error, "an archive's work failed, and is tried again later");
-            figures::count_failure(work);
-            if let ChoreKind::Survey { reason, .. } = kind {
+            metrics::count_failure(work);
+            if let JobKind::Survey { reason, .. } = kind {
                 self.want_survey(reason);
             }
         }
         result.unwrap_or(false)
     }
 
-    fn has_rested(&self, kind: ChoreKind) -> bool {
+    fn has_rested(&self, kind: JobKind) -> bool {
         self.attempts[kind.index().0].is_none_or(|(failures, at)| {
             at.elapsed() >= FIRST_PAUSE.saturating_mul(1 << failures.min(16)).min(LONGEST_PAUSE)
         })
@@ -154,7 +154,7 @@ impl Chores {
         about @ (_, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
         end: Lsn,
         has_duty: bool,
-    ) -> Option<ChoreOffer> {
+    ) -> Option<JobOffer> {
         // The pauses have grown while the store was away.
         if std::mem::replace(&mut self.was_failing, record.is_failing) && !record.is_failing {
             self.attempts = Default::default();
@@ -168,33 +168,33 @@ impl Chores {
         let routine =
             (has_duty && surveyed.elapsed() >= period(SURVEY_EVERY)).then_some((SurveyReason::Doubt, prunes));
         let wanted = self.survey.filter(|(_, at)| *at <= Instant::now()).map(|(reason, _)| (reason, false));
-        let survey = wanted.or(routine).map(|(reason, prunes)| ChoreKind::Survey { reason, prunes });
-        let errands = [ErrandKind::Base, ErrandKind::Proof].into_iter().filter(|kind| {
+        let survey = wanted.or(routine).map(|(reason, prunes)| JobKind::Survey { reason, prunes });
+        let requested = [RequestedJobKind::Base, RequestedJobKind::Proof].into_iter().filter(|kind| {
             schedule::is_due(*kind, about, end, unix_ms())
-                && (schedule::is_asked_for(record, *kind) || self.has_rested(ChoreKind::Errand(*kind)))
+                && (schedule::is_asked_for(record, *kind) || self.has_rested(JobKind::RequestedJob(*kind)))
         });
         let is_gap = matches!(wanted, Some((SurveyReason::Gap, _)));
         let mut due = survey
             .filter(|kind| is_gap || self.has_rested(*kind))
             .into_iter()
-            .chain(errands.map(ChoreKind::Errand));
+            .chain(requested.map(JobKind::RequestedJob));
         due.find_map(|kind| {
             let turns = [&node.base_turn, &node.proof_turn, &node.survey_turns][kind.index().0];
-            Some(ChoreOffer(kind, turns.clone().try_acquire_owned().ok()?))
+            Some(JobOffer(kind, turns.clone().try_acquire_owned().ok()?))
         })
     }
 
     pub fn begin(
         &mut self,
-        offer: ChoreOffer,
+        offer: JobOffer,
         (node, kept): (&Arc<BackupNode>, &Arc<KeptReplica>),
         record: &ArchiveRecord,
         data_loss: u64,
         settled: watch::Receiver<Lsn>,
     ) {
         let (progress, stop) = (Arc::new(Mutex::new(offer.name().to_owned())), node.stop.child_token());
-        let ChoreOffer(kind, turn) = offer;
-        if let ChoreKind::Survey { prunes, .. } = kind {
+        let JobOffer(kind, turn) = offer;
+        if let JobKind::Survey { prunes, .. } = kind {
             let (now, pruned) = (Instant::now(), self.routine.and_then(|(_, pruned)| pruned));
             // Doubts must not put retention off.
             if self.survey.take_if(|(_, at)| *at <= now).is_none() {
@@ -203,15 +203,8 @@ impl Chores {
         }
         let (node, kept, record) = (node.clone(), kept.clone(), record.clone());
         let runtime = node.patient.clone();
-        let run = ChoreRun {
-            node,
-            kept,
-            record,
-            data_loss,
-            settled,
-            progress: progress.clone(),
-            stop: stop.clone(),
-        };
+        let run =
+            JobRun { node, kept, record, data_loss, settled, progress: progress.clone(), stop: stop.clone() };
         let task = runtime.spawn(async move {
             let result = run.carry_out(kind).await;
             drop(turn);
@@ -221,32 +214,35 @@ impl Chores {
     }
 }
 
-impl ChoreRun {
+impl JobRun {
     /// One that is stopped leaves no note, so another standby takes it up.
-    async fn carry_out(&self, kind: ChoreKind) -> Result<bool, String> {
+    async fn carry_out(&self, kind: JobKind) -> Result<bool, String> {
         let (kind, result) = match kind {
-            ChoreKind::Survey { reason, prunes } => {
+            JobKind::Survey { reason, prunes } => {
                 return self.stop.run_until_cancelled(self.survey(reason, prunes)).await.unwrap_or(Ok(false));
             }
-            ChoreKind::Errand(kind @ ErrandKind::Base) => {
+            JobKind::RequestedJob(kind @ RequestedJobKind::Base) => {
                 (kind, self.stop.run_until_cancelled(self.take_base()).await.flatten())
             }
-            ChoreKind::Errand(kind @ ErrandKind::Proof) => (kind, self.prove().await),
+            JobKind::RequestedJob(kind @ RequestedJobKind::Proof) => (kind, self.prove().await),
         };
         let Some(result) = result else { return Ok(false) };
         let here = self.node.map().name_of(self.node.parts.peers.me());
-        let (errand, error) = (
-            self.record.errand(kind),
+        let (requested, error) = (
+            self.record.requested(kind),
             result.as_ref().err().map(|error| shortened(&format!("on {here}, {error}"))),
         );
         // The same trouble is told once.
-        if errand.asked > errand.answered || errand.error.is_some() != error.is_some() {
-            let what =
-                if kind == ErrandKind::Base { "a base backup failed" } else { "no proof could be made" };
-            let event = error.as_ref().filter(|_| errand.error.is_none());
+        if requested.asked > requested.answered || requested.error.is_some() != error.is_some() {
+            let what = if kind == RequestedJobKind::Base {
+                "a base backup failed"
+            } else {
+                "no proof could be made"
+            };
+            let event = error.as_ref().filter(|_| requested.error.is_none());
             let event = event.map(|error| (EventKind::BackupFailed, format!("{what} {error}")));
             self.node
-                .note(self.record.id, ArchiveNote::Attempt { kind, asked: errand.asked, error }, event)
+                .note(self.record.id, ArchiveNote::Attempt { kind, asked: requested.asked, error }, event)
                 .await?;
         }
         result

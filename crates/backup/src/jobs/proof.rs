@@ -1,6 +1,6 @@
 //! A proof: the last base backup and all log behind it are restored, started and checked.
 
-use super::ChoreRun;
+use super::JobRun;
 use crate::context::shortened;
 use crate::restoring::StoredCopy;
 use crate::summary::note_of;
@@ -13,7 +13,7 @@ use quorate_reconfig_agent::instance::InstanceError;
 /// Less log than this says more of PostgreSQL's start than of its replay.
 const MEASURABLE_LOG_BYTES: u64 = 64 << 20;
 
-impl ChoreRun {
+impl JobRun {
     /// `None` if it was stopped. An error says that no verdict was reached; a backup that fails is a verdict.
     pub(super) async fn prove(&self) -> Option<Result<bool, String>> {
         let (record, branch) = (&self.record, branch_name(self.data_loss, self.record.unique));
@@ -49,7 +49,7 @@ impl ChoreRun {
             failure: failure.as_deref().map(shortened),
         };
         if failure.is_some() {
-            crate::figures::count_failure("proof");
+            crate::metrics::count_failure("proof");
         }
         tracing::info!(database = %record.id.database, restore_ms, ?failure, "a proof has ended");
         let event = failure.map(|why| {

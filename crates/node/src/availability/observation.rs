@@ -16,7 +16,7 @@ pub struct Evidence<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum Observation {
     Creating,
     /// The primary is here and can commit.
     Writable,
@@ -29,19 +29,19 @@ pub enum Sight {
     },
 }
 
-pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Sight {
+pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observation {
     let is_primary = database.node_of(database.current.primary) == Some(me);
     let serving = evidence.pulse.filter(|pulse| pulse.leads && evidence.is_open);
     // The gate comes before the phase, because this node's map may be behind.
     let cause = match (serving, &database.phase) {
-        (_, Phase::Creating) => return Sight::Creating,
+        (_, Phase::Creating) => return Observation::Creating,
         (Some(_), _) if database.is_read_only() => InterruptionCause::ForcedRecovery,
         (Some(pulse), _) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
         (Some(pulse), _) if pulse.is_disk_unwritable => InterruptionCause::Disk,
-        (Some(_), _) => return Sight::Writable,
+        (Some(_), _) => return Observation::Writable,
         (None, Phase::Stable | Phase::Joint | Phase::Switching { .. }) if !is_primary => {
             let heard_ago_ms = evidence.granted_ago_ms.filter(|ms| *ms < FRESH_GRANT_MS);
-            return Sight::Following {
+            return Observation::Following {
                 heard_ago_ms,
                 is_streaming: evidence.pulse.is_some_and(|p| p.is_streaming),
             };
@@ -50,7 +50,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Sight {
         (None, Phase::QuorumLost { .. }) => InterruptionCause::QuorumLost,
         (None, _) => InterruptionCause::Failover,
     };
-    Sight::Blocked(cause)
+    Observation::Blocked(cause)
 }
 
 fn has_quorum(database: &Database, pulse: &ReplicaPulse) -> bool {

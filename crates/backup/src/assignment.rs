@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// then the store is slow, and two would only share it.
 const FIRST_PATIENCE_MS: u64 = 3_000;
 const LONGEST_PATIENCE_MS: u64 = 300_000;
-/// A chore whose standby is silent for this long may be begun by another.
+/// A job whose standby is silent for this long may be begun by another.
 const CHORE_SILENCE_MS: u64 = 30_000;
 /// For this long after a gap, every replica keeps what it has of it, so that the other standby can fill it.
 const GAP_HOLD_MS: u64 = 60_000;
@@ -42,12 +42,12 @@ pub struct ArchiveStatus {
     pub until_ms: Option<u64>,
     pub lag_ms: u64,
     pub trouble: Option<String>,
-    /// A chore and its progress.
+    /// A job and its progress.
     pub doing: Option<String>,
 }
 
 #[derive(Debug, Default)]
-pub struct DutyRoster {
+pub struct Assignments {
     branch: Option<BranchKey>,
     pub mark: Option<ArchiveMark>,
     /// The present timeline, and where it begins.
@@ -60,25 +60,25 @@ pub struct DutyRoster {
     handovers: u32,
     /// A position that the archive lacks, and since when a quorum has it.
     waiting: Option<(Lsn, u64)>,
-    chore: Option<(ReplicaId, u64, String)>,
+    job: Option<(ReplicaId, u64, String)>,
     pub trouble: Option<String>,
     /// A restore can prove the archive complete up to then. Somebody waits until it is `wanted_ms`.
     pub proved_ms: u64,
     pub wanted_ms: u64,
 }
 
-impl DutyRoster {
+impl Assignments {
     /// Forgets what was known of another branch.
-    pub fn follow(&mut self, branch: BranchKey) -> &mut DutyRoster {
+    pub fn follow(&mut self, branch: BranchKey) -> &mut Assignments {
         if self.branch != Some(branch) {
-            *self = DutyRoster { branch: Some(branch), ..DutyRoster::default() };
+            *self = Assignments { branch: Some(branch), ..Assignments::default() };
         }
         self
     }
 
     /// For a replica that does not lead.
     pub fn resign(&mut self) {
-        *self = DutyRoster {
+        *self = Assignments {
             branch: self.branch,
             mark: self.mark,
             fork: self.fork,
@@ -131,7 +131,7 @@ impl DutyRoster {
         }
     }
 
-    /// Whether `asker` has the duty now. `follows` tells whether a replica is connected to the primary.
+    /// Whether `asker` has the assignment now. `follows` tells whether a replica is connected to the primary.
     pub fn assign(
         &mut self,
         asker: ReplicaId,
@@ -156,7 +156,7 @@ impl DutyRoster {
         self.wanted_ms > self.proved_ms || now_ms.abs_diff(self.proved_ms) > QUIET_EVERY_MS * 3 / 4
     }
 
-    /// `doing` is the asker's chore, or the one that it offers to begin. Returns whether it is the database's only one.
+    /// `doing` is the asker's job, or the one that it offers to begin. Returns whether it is the database's only one.
     pub fn assign_chore(
         &mut self,
         asker: ReplicaId,
@@ -164,11 +164,11 @@ impl DutyRoster {
         follows: impl Fn(ReplicaId) -> bool,
         now_ms: u64,
     ) -> bool {
-        self.chore.take_if(|(by, heard_ms, _)| {
+        self.job.take_if(|(by, heard_ms, _)| {
             *by == asker || !follows(*by) || now_ms.abs_diff(*heard_ms) > CHORE_SILENCE_MS
         });
-        let is_granted = self.chore.is_none() && doing.is_some();
-        self.chore = self.chore.take().or(doing.map(|doing| (asker, now_ms, doing)));
+        let is_granted = self.job.is_none() && doing.is_some();
+        self.job = self.job.take().or(doing.map(|doing| (asker, now_ms, doing)));
         is_granted
     }
 
@@ -193,14 +193,13 @@ impl DutyRoster {
     }
 
     pub fn status(&self, now_ms: u64) -> ArchiveStatus {
-        let chore =
-            self.chore.as_ref().filter(|(_, heard_ms, _)| now_ms.abs_diff(*heard_ms) <= CHORE_SILENCE_MS);
+        let job = self.job.as_ref().filter(|(_, heard_ms, _)| now_ms.abs_diff(*heard_ms) <= CHORE_SILENCE_MS);
         ArchiveStatus {
             archiver: self.holder,
             until_ms: self.mark.map(|mark| mark.until_ms).filter(|ms| *ms > 0),
             lag_ms: self.lag_ms(now_ms),
             trouble: self.trouble.clone(),
-            doing: chore.map(|(.., doing)| doing.clone()),
+            doing: job.map(|(.., doing)| doing.clone()),
         }
     }
 }
@@ -224,8 +223,8 @@ mod tests {
 
     #[test]
     fn the_duty_passes_on_only_from_a_standby_that_is_late_or_gone() {
-        let mut roster = DutyRoster::default();
-        let ask = |roster: &mut DutyRoster, asker, now_ms| roster.assign(asker, |_| true, 1_000, now_ms);
+        let mut roster = Assignments::default();
+        let ask = |roster: &mut Assignments, asker, now_ms| roster.assign(asker, |_| true, 1_000, now_ms);
         assert!(ask(&mut roster, A, 0));
         roster.learn(mark(10, None), 0);
         // An hour without commits makes nobody late.
@@ -244,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_late_mark_takes_nothing_back_and_a_gap_holds_the_log_for_a_while() {
-        let mut roster = DutyRoster::default();
+        let mut roster = Assignments::default();
         [mark(95, Some(30)), mark(42, None)].into_iter().for_each(|mark| roster.learn(mark, 1));
         roster.learn(mark(95, Some(30)), GAP_HOLD_MS);
         assert_eq!([GAP_HOLD_MS, GAP_HOLD_MS + 1].map(|now_ms| roster.keep_from(now_ms).0), [30, 90]);
@@ -257,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_mark_behind_a_fork_does_not_count_for_the_next_timeline() {
-        let mut roster = DutyRoster::default();
+        let mut roster = Assignments::default();
         roster.learn(mark(99, None), 0);
         roster.enter(Timeline(2), Lsn(92));
         roster.learn(mark(99, None), 1);
@@ -269,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_database_has_one_chore_at_a_time() {
-        let mut roster = DutyRoster::default();
+        let mut roster = Assignments::default();
         let mut offer = |asker, doing: Option<&str>, now_ms| {
             roster.assign_chore(asker, doing.map(Into::into), |_| true, now_ms)
         };

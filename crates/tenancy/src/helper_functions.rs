@@ -13,7 +13,7 @@ use tokio_postgres::Client;
 const EDITION: &str = "Quorate, edition 1";
 
 /// Installs what is missing in the client's database, and returns the extensions there.
-pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, SqlError> {
+pub async fn install(client: &Client, admin: &str) -> Result<Vec<String>, SqlError> {
     const STATE: &str = "SELECT current_setting('server_version_num')::int < 160000, \
         EXISTS (SELECT FROM pg_proc WHERE proname = 'quorate_extension' \
             AND pronamespace = 'information_schema'::regnamespace AND obj_description(oid, 'pg_proc') = $1), \
@@ -28,9 +28,9 @@ pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, SqlError
         state.try_get(2).map_err(from_driver)?,
     );
     if !is_equipped {
-        let mut sql = include_str!("equipment/extensions.sql").to_owned();
+        let mut sql = include_str!("helper_functions/extensions.sql").to_owned();
         if lends_roles {
-            sql += include_str!("equipment/roles.sql");
+            sql += include_str!("helper_functions/roles.sql");
         }
         // So that DROP OWNED does not take the rights away.
         sql += "DELETE FROM pg_shdepend WHERE deptype = 'a' AND classid = 'pg_proc'::regclass \

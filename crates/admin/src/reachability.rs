@@ -3,11 +3,14 @@
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
+// Their names in release 0.8.
+pub use Reachability as Attendance;
+
 /// Nodes that are named before the rest is only counted.
 const MAX_NAMED: usize = 12;
 
 #[derive(Clone, Debug, Default)]
-pub struct Attendance {
+pub struct Reachability {
     /// Every known node, this one included, with its name.
     pub nodes: BTreeMap<NodeId, String>,
     pub answering: BTreeSet<NodeId>,
@@ -15,7 +18,7 @@ pub struct Attendance {
     pub voters: BTreeSet<NodeId>,
 }
 
-impl Attendance {
+impl Reachability {
     /// Who answers and who is missing, if too few voters answer for the map to work.
     pub fn shortfall(&self) -> Option<String> {
         if self.voters.is_empty() && self.nodes.len() <= 1 {
@@ -54,12 +57,12 @@ mod tests {
     use super::*;
 
     fn shortfall(nodes: u64, answering: &[u64], voters: u64) -> Option<String> {
-        let attendance = Attendance {
+        let reachability = Reachability {
             nodes: (1..=nodes).map(|id| (NodeId(id), format!("db{id}"))).collect(),
             answering: answering.iter().copied().map(NodeId).collect(),
             voters: (1..=voters).map(NodeId).collect(),
         };
-        attendance.shortfall().map(|text| text.replace("waiting for a majority: ", ""))
+        reachability.shortfall().map(|text| text.replace("waiting for a majority: ", ""))
     }
 
     #[test]

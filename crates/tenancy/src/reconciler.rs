@@ -1,8 +1,8 @@
-//! Begins the looks that no session asks for.
+//! Synchronises roles in the background.
 
 use crate::context::{Signature, Tenancy};
-use crate::look::{LookReason, look};
 use crate::requests::is_in_service;
+use crate::sync::{SyncReason, sync};
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
 use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, ServerId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,14 +41,14 @@ pub async fn run(tenancy: Arc<Tenancy>) {
             map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)).map(|d| (d.id, d)),
         );
         schedules.retain(|id, schedule| here.contains_key(id) || schedule.is_running);
-        tenancy.looks.lock().retain(|id, state| here.contains_key(id) || Arc::strong_count(state) > 1);
+        tenancy.syncs.lock().retain(|id, state| here.contains_key(id) || Arc::strong_count(state) > 1);
         for (&id, database) in &here {
             let is_new = map.database_fact(id, IS_NEW).is_some();
             let not_before = (!is_new).then(|| Instant::now() + AFTER_ELECTION);
             let schedule = schedules.entry(id).or_insert(Schedule { not_before, ..Schedule::default() });
             schedule.is_due |= database.name == SERVER_DATABASE && relisted.contains(&database.server);
             let may_begin = !schedule.is_running && schedule.not_before.is_none_or(|at| at <= Instant::now());
-            // Logins wait for the look at a new database.
+            // Logins wait for the sync of a new database.
             if may_begin
                 && (is_new
                     || running.len() < AT_ONCE && (schedule.is_due || is_outdated(&tenancy, &map, database)))
@@ -56,7 +56,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
                 (schedule.is_running, schedule.is_due) = (true, false);
                 let tenancy = tenancy.clone();
                 running.spawn(async move {
-                    (id, timeout(DEADLINE, look(&tenancy, id, LookReason::Routine)).await)
+                    (id, timeout(DEADLINE, sync(&tenancy, id, SyncReason::Routine)).await)
                 });
             }
         }
@@ -70,7 +70,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
             Some(Ok((id, result))) = running.join_next() => {
                 let schedule = schedules.entry(id).or_default();
                 let trouble = match result {
-                    Ok(Ok(outcome)) => outcome.warnings.into_iter().next().map(|told| (told.message, false)),
+                    Ok(Ok(outcome)) => outcome.warnings.into_iter().next().map(|error| (error.message, false)),
                     Ok(Err(error)) => Some((error.message, true)),
                     Err(_) => Some(("no answer in time".to_owned(), true)),
                 };
@@ -83,7 +83,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
 }
 
 impl Schedule {
-    /// `trouble` says whether the look as a whole has failed.
+    /// `trouble` says whether the sync as a whole has failed.
     fn end(&mut self, database: DatabaseId, trouble: Option<(String, bool)>) {
         /// Fewer are usual while a primary moves.
         const TOLD_AT: u32 = 8;
@@ -106,7 +106,7 @@ fn is_outdated(tenancy: &Tenancy, map: &PartitionMap, database: &Database) -> bo
         *signature == Signature::of(map, database) && at.elapsed() < LOOK_EVERY
     };
     // Whoever holds the lock is looking.
-    tenancy.look_state(database.id).try_lock().is_ok_and(|state| !state.seen.as_ref().is_some_and(is_current))
+    tenancy.sync_state(database.id).try_lock().is_ok_and(|state| !state.seen.as_ref().is_some_and(is_current))
 }
 
 fn servers_with_other_names(map: &PartitionMap, earlier: &DatabaseTable) -> BTreeSet<ServerId> {

@@ -7,7 +7,7 @@ use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::StatementSpec;
 use crate::timestamp::iso8601;
 use quorate_backup::Backups;
-use quorate_model::backups::{ArchiveLife, ArchiveNote, ArchiveRecord, ErrandKind, NamedPoint};
+use quorate_model::backups::{ArchiveLife, ArchiveNote, ArchiveRecord, NamedPoint, RequestedJobKind};
 use quorate_model::map::MAX_NAME;
 use quorate_model::{BackupCommand, Command, CommandResult, DatabaseName, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub const BACKUP: StatementSpec = StatementSpec {
     syntax: "BACKUP DATABASE s.d",
     help: "takes a base backup now, after a checkpoint, and waits for it",
     example: "BACKUP DATABASE shop.app",
-    parse: |cursor| Ok(Arc::new(RunErrand(cursor.database()?, ErrandKind::Base))),
+    parse: |cursor| Ok(Arc::new(RunErrand(cursor.database()?, RequestedJobKind::Base))),
 };
 
 pub const VERIFY: StatementSpec = StatementSpec {
@@ -29,7 +29,7 @@ pub const VERIFY: StatementSpec = StatementSpec {
     syntax: "VERIFY BACKUP s.d",
     help: "makes the monthly proof now: restores a throwaway copy, checks it, and fails if the backup does",
     example: "VERIFY BACKUP shop.app",
-    parse: |cursor| Ok(Arc::new(RunErrand(cursor.database()?, ErrandKind::Proof))),
+    parse: |cursor| Ok(Arc::new(RunErrand(cursor.database()?, RequestedJobKind::Proof))),
 };
 
 pub const CREATE_POINT: StatementSpec = StatementSpec {
@@ -88,19 +88,19 @@ fn unarchived(why: String) -> SqlError {
 }
 
 #[derive(Debug)]
-struct RunErrand(DatabaseName, ErrandKind);
+struct RunErrand(DatabaseName, RequestedJobKind);
 
 #[async_trait::async_trait]
 impl AdminStatement for RunErrand {
     fn columns(&self) -> &'static [Column] {
-        if self.1 == ErrandKind::Base { BASE_COLUMNS } else { PROOF_COLUMNS }
+        if self.1 == RequestedJobKind::Base { BASE_COLUMNS } else { PROOF_COLUMNS }
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (RunErrand(name, kind), columns) = (self, self.columns());
-        let tag = if *kind == ErrandKind::Base { "BACKUP DATABASE" } else { "VERIFY BACKUP" };
+        let tag = if *kind == RequestedJobKind::Base { "BACKUP DATABASE" } else { "VERIFY BACKUP" };
         let (record, backups) = archive_of(session, name).await?;
-        if *kind == ErrandKind::Base {
+        if *kind == RequestedJobKind::Base {
             // Without it, a restore only replays more.
             let _ = backups.checkpoint(record.id.database).await;
         }
@@ -111,9 +111,9 @@ impl AdminStatement for RunErrand {
             return Err(SqlError::internal("the map did not number the request"));
         };
         let record = self.wait(session, &backups, &record, asked).await?;
-        let proof = record.proof.as_ref().filter(|_| *kind == ErrandKind::Proof);
+        let proof = record.proof.as_ref().filter(|_| *kind == RequestedJobKind::Proof);
         let (failure, hint) =
-            match (&record.errand(*kind).error, proof.and_then(|proof| proof.failure.as_ref())) {
+            match (&record.requested(*kind).error, proof.and_then(|proof| proof.failure.as_ref())) {
                 (Some(error), _) => {
                     (Some(format!("{tag} failed {error}")), "Resolve the cause, and try again.")
                 }
@@ -153,7 +153,7 @@ impl RunErrand {
             let record = record.ok_or_else(|| {
                 SqlError::cancelled(format!("the archive of {} has ended meanwhile", self.0))
             })?;
-            if record.errand(self.1).answered >= asked {
+            if record.requested(self.1).answered >= asked {
                 return Ok(record.clone());
             }
             match timeout_at(due, watch.changed()).await {

@@ -1,8 +1,8 @@
-//! One look at a database whose primary is on this node.
+//! One sync of a database whose primary is on this node.
 
 use crate::context::{Signature, Tenancy, server_database};
 use crate::errors::{Outcome, from_driver, from_json};
-use crate::{equipment, listing, passwords, roles};
+use crate::{helper_functions, listing, passwords, roles};
 use quorate_model::needs::{self, NEEDS};
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE};
 use quorate_model::{Command, DatabaseId, Facts, PartitionMap, SqlError};
@@ -17,7 +17,7 @@ const INSIDE_EVERY: Duration = Duration::from_secs(300);
 /// A session asks at once after its commit.
 const REFUSAL_LIFE: Duration = Duration::from_secs(5);
 
-pub enum LookReason {
+pub enum SyncReason {
     /// A session has changed something here. With the names that the admin login has mentioned.
     Session(Vec<String>),
     /// A session waits until a change elsewhere has arrived.
@@ -46,11 +46,11 @@ pub async fn connect(
     Ok((gate, session))
 }
 
-pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Result<Outcome, SqlError> {
-    let state = tenancy.look_state(id);
+pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Result<Outcome, SqlError> {
+    let state = tenancy.sync_state(id);
     let mut state = state.lock().await;
     let (is_routine, is_session) =
-        (matches!(reason, LookReason::Routine), matches!(reason, LookReason::Session(_)));
+        (matches!(reason, SyncReason::Routine), matches!(reason, SyncReason::Session(_)));
     let map = if is_routine { tenancy.map() } else { tenancy.current_map().await? };
     let database =
         map.databases.get(&id).ok_or_else(|| SqlError::unavailable("the database is unknown here"))?;
@@ -67,7 +67,7 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
     let described = described.ok_or_else(|| SqlError::unavailable("the database is being renamed"))?;
     // Roles first: what the owner does inside the database must not keep a role from being locked out.
     let mentioned =
-        if let LookReason::Session(names) = reason { names.into_iter().collect() } else { BTreeSet::new() };
+        if let SyncReason::Session(names) = reason { names.into_iter().collect() } else { BTreeSet::new() };
     let mut outcome = roles::follow(tenancy, (&gate, &session), database, admin, &mentioned).await?;
     if let Some(refusal) = outcome.error.take() {
         state.refusal = Some((refusal, Instant::now()));
@@ -76,7 +76,7 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
     let is_new = map.database_fact(id, IS_NEW).is_some();
     if is_session || is_new || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
-        let mut all = BTreeSet::from_iter(equipment::equip(&inside.client, admin).await?);
+        let mut all = BTreeSet::from_iter(helper_functions::install(&inside.client, admin).await?);
         all.extend(
             [&described.datcollate, &described.datctype]
                 .into_iter()

@@ -19,7 +19,7 @@ pub const PAUSE: StatementSpec = StatementSpec {
     syntax: "PAUSE [s.d]",
     help: "makes this node's clients wait, and returns when none has a server connection any more",
     example: "PAUSE shop.app",
-    parse: |cursor| parse(cursor, ProxyOrder::Pause),
+    parse: |cursor| parse(cursor, PoolCommand::Pause),
 };
 
 pub const RESUME: StatementSpec = StatementSpec {
@@ -28,7 +28,7 @@ pub const RESUME: StatementSpec = StatementSpec {
     syntax: "RESUME [s.d]",
     help: "ends the pause of that database, or else all pauses",
     example: "RESUME shop.app",
-    parse: |cursor| parse(cursor, ProxyOrder::Resume),
+    parse: |cursor| parse(cursor, PoolCommand::Resume),
 };
 
 pub const RECONNECT: StatementSpec = StatementSpec {
@@ -37,25 +37,25 @@ pub const RECONNECT: StatementSpec = StatementSpec {
     syntax: "RECONNECT [s.d]",
     help: "replaces this node's server connections: idle ones at once, others when their transaction ends",
     example: "RECONNECT shop.app",
-    parse: |cursor| parse(cursor, ProxyOrder::Reconnect),
+    parse: |cursor| parse(cursor, PoolCommand::Reconnect),
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
-enum ProxyOrder {
+enum PoolCommand {
     Pause,
     Resume,
     Reconnect,
 }
 
 #[derive(Debug)]
-struct OrderProxy {
-    order: ProxyOrder,
+struct RunPoolCommand {
+    order: PoolCommand,
     name: Option<DatabaseName>,
 }
 
-fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse(cursor: &mut TokenCursor<'_>, order: PoolCommand) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let name = match cursor.peek().map(|lexeme| &lexeme.token) {
         None => None,
         // To PgBouncer's tools, the name that SHOW DATABASES gives is one word.
@@ -67,19 +67,19 @@ fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn Admi
         }
         Some(_) => Some(cursor.database()?),
     };
-    Ok(Arc::new(OrderProxy { order, name }))
+    Ok(Arc::new(RunPoolCommand { order, name }))
 }
 
 #[async_trait::async_trait]
-impl AdminStatement for OrderProxy {
+impl AdminStatement for RunPoolCommand {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (control, map) = (session_control(session)?, session.context.map());
         let database =
             self.name.as_ref().map(|name| lookup::database(&map, name)).transpose()?.map(|found| found.id);
         Ok(StatementResult::Done(match self.order {
-            ProxyOrder::Pause => pause(session, &control, database).await.map(|()| "PAUSE")?,
-            ProxyOrder::Resume => resume(&control, database).map(|()| "RESUME")?,
-            ProxyOrder::Reconnect => {
+            PoolCommand::Pause => pause(session, &control, database).await.map(|()| "PAUSE")?,
+            PoolCommand::Resume => resume(&control, database).map(|()| "RESUME")?,
+            PoolCommand::Reconnect => {
                 control.reconnect_here(database);
                 "RECONNECT"
             }

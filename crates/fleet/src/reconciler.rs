@@ -22,7 +22,7 @@ const PLAN_PATIENCE_MS: u64 = 600_000;
 
 /// The leader's memory. Times are its monotonic milliseconds.
 #[derive(Debug, Default)]
-pub struct FleetKeeper {
+pub struct FleetReconciler {
     nodes: BTreeSet<NodeId>,
     /// When a node last came or went, or a drain was last seen.
     stirred_ms: u64,
@@ -49,7 +49,7 @@ fn mark(map: &PartitionMap) -> (u64, usize, usize) {
     (map.last_id, running(map), map.fleet.drains.len() + map.fleet.plan.len() + map.roster.leaving.len())
 }
 
-impl FleetKeeper {
+impl FleetReconciler {
     /// Notes the nodes that are up, and tells whether it is time for a round.
     pub fn is_due(&mut self, map: &PartitionMap, nodes: BTreeSet<NodeId>, elapsed_ms: u64) -> bool {
         let is_restarting =

@@ -2,7 +2,7 @@
 
 use crate::context::{BackupNode, KeptReplica};
 use crate::shipper::Shipper;
-use crate::{figures, primary};
+use crate::{metrics, primary};
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
 use quorate_model::{Database, Lsn, PartitionMap, Phase};
@@ -47,7 +47,7 @@ pub async fn supervise(node: Arc<BackupNode>) {
                 tokio::spawn(node.stop.clone().run_until_cancelled_owned(keep(node.clone(), kept)));
             }
         }
-        figures::set_lag(primary::statuses(&node).iter().map(|(_, status)| status.lag_ms).max().unwrap_or(0));
+        metrics::set_lag(primary::statuses(&node).iter().map(|(_, status)| status.lag_ms).max().unwrap_or(0));
         sleep(PAUSE).await;
         if matches!(tokio::time::timeout(TICK, watch.changed()).await, Ok(Err(_))) {
             return;

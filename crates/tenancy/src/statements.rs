@@ -16,7 +16,7 @@ use quorate_model::{
     PartitionMap, Phase, Server, SqlError, TenantCommand,
 };
 use quorate_proxy::SessionFilter;
-use quorate_proxy::sql::server::DatabaseOrder;
+use quorate_proxy::sql::server::DatabaseStatement;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -29,7 +29,7 @@ const SESSIONS_PAUSE: Duration = Duration::from_millis(100);
 const OPERATION_WAIT: Duration = Duration::from_secs(20 * 60);
 
 /// One statement of one session.
-pub struct OrderRun<'a> {
+pub struct StatementRun<'a> {
     pub tenancy: &'a Tenancy,
     pub server: Server,
     pub user: String,
@@ -42,29 +42,29 @@ fn missing(name: &str) -> SqlError {
     SqlError::unknown_database(format!("database \"{name}\" does not exist"))
 }
 
-impl OrderRun<'_> {
-    pub async fn carry_out(&mut self, order: DatabaseOrder) -> Result<(), SqlError> {
-        if !matches!(order, DatabaseOrder::Within(_)) && self.user != self.server.admin {
+impl StatementRun<'_> {
+    pub async fn carry_out(&mut self, order: DatabaseStatement) -> Result<(), SqlError> {
+        if !matches!(order, DatabaseStatement::Within(_)) && self.user != self.server.admin {
             return Err(SqlError::permission_denied(
                 "permission denied to create, drop, rename or give away a database",
             )
             .hint("Connect as the admin login of the logical server."));
         }
         match order {
-            DatabaseOrder::Create { name, options } => {
+            DatabaseStatement::Create { name, options } => {
                 if name == SERVER_DATABASE {
                     return Err(SqlError::duplicate_database(format!("database \"{name}\" already exists")));
                 }
                 self.create(&name, Creation::of(options)?).await?;
             }
-            DatabaseOrder::Drop { name, if_exists, force } => match self.find(&name).await {
+            DatabaseStatement::Drop { name, if_exists, force } => match self.find(&name).await {
                 Err(error) if if_exists && error == missing(&name) => {
                     self.warnings.push(SqlError::notice(format!("{}, skipping", error.message)));
                     return Ok(());
                 }
                 found => self.drop(&found?, force).await?,
             },
-            DatabaseOrder::Rename { name, to } => {
+            DatabaseStatement::Rename { name, to } => {
                 let database = self.find(&name).await?;
                 self.until_unused(&database, "rename").await?;
                 self.tenancy
@@ -72,11 +72,11 @@ impl OrderRun<'_> {
                     .await?;
                 self.follow(database.id).await;
             }
-            DatabaseOrder::Owner { name, to } => {
+            DatabaseStatement::Owner { name, to } => {
                 let (database, role) = (self.find(&name).await?.id, to.unwrap_or(self.user.clone()));
                 self.give_away(database, role).await?;
             }
-            DatabaseOrder::Within(all) => {
+            DatabaseStatement::Within(all) => {
                 let mut found = Vec::new();
                 for (name, statement) in all {
                     found.push((self.find(&name).await?.id, statement));
@@ -210,10 +210,11 @@ impl OrderRun<'_> {
         })?;
         if !self.tenancy.map().databases.get(&database).is_some_and(is_in_service) {
             let why = end.as_ref().and_then(OperationState::error).unwrap_or("it was cancelled");
-            let told = |code, why| SqlError::new(code, format!("database \"{name}\" was not created: {why}"));
+            let error =
+                |code, why| SqlError::new(code, format!("database \"{name}\" was not created: {why}"));
             return Err(match why.split_once(REFUSED_BY_POSTGRES) {
-                Some((_, why)) => told(SqlError::INVALID_VALUE, why),
-                None => told(SqlError::SYSTEM, why).hint("Try again. If it fails again, tell the operator."),
+                Some((_, why)) => error(SqlError::INVALID_VALUE, why),
+                None => error(SqlError::SYSTEM, why).hint("Try again. If it fails again, tell the operator."),
             });
         }
         self.follow(database).await;
