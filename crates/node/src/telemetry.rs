@@ -16,11 +16,33 @@ const FILTER_VARIABLE: &str = "QUORATE_LOG";
 const DEFAULT_FILTER: &str =
     "info,openraft=off,foca=warn,rustls=warn,pgwire=warn,hyper=warn,object_store=warn,tokio_postgres=warn";
 
+/// The targets of release 0.8 whose code has moved, the shorter first.
+const MOVED_TARGETS: [(&str, &str); 15] = [
+    ("quorate_node::admin", "quorate_admin"),
+    ("quorate_node::admin::journal", "quorate_admin::audit"),
+    ("quorate_node::admin::server", "quorate_admin::port::server"),
+    ("quorate_node::app::bridges", "quorate_control::bridges"),
+    ("quorate_node::app::control", "quorate_control"),
+    ("quorate_node::cli", "quorate::cli"),
+    ("quorate_node::demo", "quorate::demo"),
+    ("quorate_node::governor", "quorate_governor"),
+    ("quorate_node::governor::judge", "quorate_governor::cycle"),
+    ("quorate_backup::chores", "quorate_backup::jobs"),
+    ("quorate_backup::keeper", "quorate_backup::reconciler"),
+    ("quorate_tenancy::equipment", "quorate_tenancy::helper_functions"),
+    ("quorate_tenancy::keeper", "quorate_tenancy::reconciler"),
+    ("quorate_tenancy::look", "quorate_tenancy::sync"),
+    ("quorate_tenancy::orders", "quorate_tenancy::statements"),
+];
+
 /// Histograms grow until they are drained.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 pub fn init() {
-    let filter = EnvFilter::try_from_env(FILTER_VARIABLE).unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
+    let given = std::env::var(FILTER_VARIABLE)
+        .ok()
+        .and_then(|text| EnvFilter::try_new(with_moved_targets(&text)).ok());
+    let filter = given.unwrap_or_else(|| EnvFilter::new(DEFAULT_FILTER));
     // Fails only if a subscriber is already installed.
     let _ = tracing_subscriber::fmt()
         .compact()
@@ -30,6 +52,22 @@ pub fn init() {
         // Write errors would be reported with `eprintln!`, which panics.
         .log_internal_errors(false)
         .try_init();
+}
+
+/// Adds a directive for the new place of each target that has moved.
+fn with_moved_targets(filter: &str) -> String {
+    let mut directives = Vec::from_iter(
+        filter.split(',').map(|text| text.split_at(text.find(['=', '[']).unwrap_or(text.len()))),
+    );
+    // Of two directives for one target the later counts, which must be the one that was more specific.
+    directives.sort_by_key(|(target, _)| target.len());
+    let moved = directives.iter().flat_map(|&(target, level)| {
+        MOVED_TARGETS.into_iter().filter_map(move |(old, new)| match target.strip_prefix(old) {
+            Some(rest) => Some(format!("{new}{rest}{level}")),
+            None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{level}")),
+        })
+    });
+    Vec::from_iter(moved.chain([filter.to_owned()])).join(",")
 }
 
 /// Gets one event in each write, and keeps it on one line: a name that a client chose must not begin another.
@@ -76,6 +114,16 @@ mod tests {
 
     /// Set in the child process, which runs the same test with stderr on /dev/full.
     const INSIDE: &str = "QUORATE_TEST_FULL_STDERR";
+
+    #[test]
+    fn a_filter_of_the_previous_release_selects_the_same_code() {
+        let filter = with_moved_targets("info,quorate_node::admin=debug,quorate_node=error");
+        let targets: tracing_subscriber::filter::Targets = filter.parse().unwrap();
+        let is_logged = |target, level| targets.would_enable(target, &level);
+        assert!(is_logged("quorate_admin::audit", tracing::Level::DEBUG));
+        assert!(!is_logged("quorate_governor::cycle", tracing::Level::WARN));
+        assert!(is_logged("quorate_proxy", tracing::Level::INFO));
+    }
 
     #[test]
     fn an_event_is_one_line() {
