@@ -98,11 +98,10 @@ fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and join
 	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) scripts/in-cpu-group $(CARGO) xtask test-all 'cluster fleet'
 
 .PHONY: sim-fleet
-sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)
+sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to integration/benchmarks)
 	$(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --example thousand
 	$(CARGO_TARGET_DIR)/release/sim-fleet $(if $(RECORD),--document integration/benchmarks/fleet.md) $(ARGS)
 	$(CARGO_TARGET_DIR)/release/examples/thousand $(if $(RECORD),--document integration/benchmarks/ring.md)
-	$(if $(RECORD),$(CARGO) xtask docs)
 
 fuzz: ## what clients may send, by fuzzing, each target from a fresh seed (T=60: seconds together)
 	@scripts/setup --build-only --fuzz
@@ -121,12 +120,11 @@ restores: ## failovers, switchovers and moves under load, then N restores to ran
 	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
 		QUORATE_TEST_SIZE=full $(CARGO) test -p quorate-integration --test promises -- --nocapture --include-ignored backups::churn
 
-chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to docs/benchmarks.md)
+chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to integration/benchmarks)
 	@scripts/setup --build-only --containers
 	$(CARGO) build --workspace --bin chaos $(if $(QUORATE_BIN),,--bin quorate)
 	$(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(RECORD),--document integration/benchmarks/chaos.md) $(ARGS)
-	$(if $(RECORD),$(CARGO) xtask docs)
 
 sessions: ## SEEDS programs of random sessions, through Quorate and on plain PostgreSQL (SEEDS=100 FROM=1 ARGS='--mode session')
 	@scripts/setup --no-python
@@ -146,28 +144,24 @@ suites: ## the suites of Django and asyncpg and Rails' database tasks, on plain 
 
 # A run that is written down has everything in it.
 bench-failover: PATRONI_ROUNDS = $(or $(PATRONI_N),$(if $(N),0,10))
-bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to docs/benchmarks.md (N=30: Quorate alone, only shown)
+bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to integration/benchmarks (N=30: Quorate alone, only shown)
 	@scripts/setup --no-python $(if $(filter-out 0,$(PATRONI_ROUNDS)),--bench)
 	$(CARGO) build $(RELEASE_BUILD) --bins
 	$(CARGO_TARGET_DIR)/release/bench-failover $(if $(N),--rounds $(N)) --patroni-rounds $(PATRONI_ROUNDS) \
 		$(if $(T),--seconds $(T),$(if $(N),,--seconds 5 --repeats 9)) $(if $(N),,--document integration/benchmarks/failover.md) $(ARGS)
-	$(if $(N),,$(CARGO) xtask docs)
 
-bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to docs/benchmarks.md (T=3: seconds a run, only shown)
+bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
 	$(CARGO) build $(RELEASE_BUILD) --bins
 	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
-	$(if $(T),,$(CARGO) xtask docs)
 
-bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to docs/benchmarks.md (T=10: seconds a run, only shown)
+bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to integration/benchmarks (T=10: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-throttle --example turn_cost
 	$(CARGO_TARGET_DIR)/release/examples/turn_cost
 	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
-	$(if $(T),,$(CARGO) xtask docs)
 
-bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to docs/benchmarks.md (T=3: seconds a run, only shown)
+bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --backups
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
 	$(CARGO_TARGET_DIR)/release/bench-backup $(if $(T),--seconds $(T),--document integration/benchmarks/backup.md) $(ARGS)
-	$(if $(T),,$(CARGO) xtask docs)

@@ -1,4 +1,4 @@
-//! Records benchmark results. `cargo xtask docs` copies those in `integration/benchmarks` into `docs/benchmarks.md`.
+//! Records benchmark results in `integration/benchmarks`. Update their summary in docs/benchmarks.md after a run.
 
 use crate::binaries;
 use anyhow::Context;
@@ -37,41 +37,4 @@ fn machine(other_versions: &str, took: Duration) -> String {
 pub fn output_of(command: &mut Command) -> String {
     let output = command.output();
     output.map_or_else(|e| e.to_string(), |o| String::from_utf8_lossy(&o.stdout).trim().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn with_section(page: &str, name: &str, content: &str) -> Option<String> {
-        let (begin, end) = (format!("<!-- generated: {name} -->"), format!("<!-- end: {name} -->"));
-        let (before, rest) = page.split_once(&begin)?;
-        let (_, after) = rest.split_once(&end)?;
-        Some(format!("{before}{begin}\n\n{}\n\n{end}{after}", content.trim()))
-    }
-
-    #[test]
-    fn only_the_named_section_changes() {
-        let page = |content| format!("above\n<!-- generated: x -->\n\n{content}\n\n<!-- end: x -->\nbelow\n");
-        assert_eq!(with_section(&page("old"), "x", "new\n"), Some(page("new")));
-        assert_eq!(with_section(&page("old"), "y", "new"), None);
-    }
-
-    #[test]
-    fn generated_docs_benchmarks() -> anyhow::Result<()> {
-        let path = binaries::sources().join("../docs/benchmarks.md");
-        let current = std::fs::read_to_string(&path).context("reading docs/benchmarks.md")?;
-        let mut expected = current.clone();
-        for name in ["failover", "chaos", "throttle", "backup", "fleet", "ring", "proxy"] {
-            let file = format!("benchmarks/{name}.md");
-            let results = std::fs::read_to_string(binaries::sources().join(&file)).context(file)?;
-            expected = with_section(&expected, name, &results)
-                .with_context(|| format!("docs/benchmarks.md has no markers for the section {name}"))?;
-        }
-        if std::env::var_os("QUORATE_WRITE_DOCS").is_some_and(|value| value == "1") {
-            return Ok(std::fs::write(&path, expected)?);
-        }
-        anyhow::ensure!(current == expected, "docs/benchmarks.md is stale; hint: run `cargo xtask docs`");
-        Ok(())
-    }
 }
