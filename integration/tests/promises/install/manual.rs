@@ -19,7 +19,7 @@ fn every_command_of_the_manual_works() {
         client_certificate(&mut reader).await?;
         upgrade(&mut reader).await?;
 
-        let mut install_page = std::mem::replace(&mut reader.page, ManualPage::read("operate.md")?);
+        let mut install_page = std::mem::replace(&mut reader.page, ManualPage::read("maintenance.md")?);
         reader.follow("Operate").await?;
         reader.follow("Operate").await?;
         reader.follow("Monitor").await?;
