@@ -1,4 +1,4 @@
-//! The pages install and operate, block by block, as the life of one cluster.
+//! The pages install, upgrade and maintenance, block by block, as the life of one cluster.
 
 use super::cluster_view::{self, eventually, lines, wait_members};
 use super::reader::Reader;
@@ -17,19 +17,22 @@ fn every_command_of_the_manual_works() {
         let mut reader = Reader::new(site, site.machine("n3")?, ManualPage::read("install.md")?);
         install(&mut reader).await?;
         client_certificate(&mut reader).await?;
-        upgrade(&mut reader).await?;
 
-        let mut install_page = std::mem::replace(&mut reader.page, ManualPage::read("maintenance.md")?);
-        reader.follow("Operate").await?;
-        reader.follow("Operate").await?;
-        reader.follow("Monitor").await?;
-        reader.follow("Certificates").await?;
+        let mut install_page = std::mem::replace(&mut reader.page, ManualPage::read("upgrade.md")?);
+        upgrade(&mut reader).await?;
+        reader.page.verify_all_taken()?;
+
+        reader.page = ManualPage::read("maintenance.md")?;
+        reader.follow("Log in").await?;
+        reader.follow("Log in").await?;
+        reader.follow("Check the cluster").await?;
+        reader.follow("Check a certificate").await?;
         power_cut(&mut reader).await?;
         add_and_move(&mut reader).await?;
         restart(&mut reader).await?;
         crash(&mut reader).await?;
         change_address(&mut reader).await?;
-        reader.follow("Cluster settings").await?;
+        reader.follow_on("parameters.md", "Change max_connections").await?;
         lost_quorum(&mut reader).await?;
         replace_founder(&mut reader).await?;
         remove(&mut reader).await?;
@@ -90,10 +93,10 @@ async fn upgrade(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     let (machine, desk) = (reader.site.machine("n2")?, reader.desk);
     let programs = async || lines(desk, "SHOW UPGRADE", &["runs_installed", "state"]).await;
     let before = machine.unit("MainPID").await?;
-    reader.follow("Upgrade").await?;
+    reader.follow("Upgrade Quorate").await?;
     ensure!(machine.run("dpkg-query -W quorate").await?.ends_with("-2"), "the package was not upgraded");
     ensure!(programs().await? == ["false settled"; 3], "the package restarted a daemon");
-    reader.follow("Upgrade").await?;
+    reader.follow("Upgrade Quorate").await?;
     ensure!(programs().await? == ["true settled"; 3], "a daemon was not restarted");
 
     // A program that does not start must not end the unit.
@@ -127,7 +130,7 @@ async fn power_cut(reader: &mut Reader<'_>) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    reader.follow("Come back after a power cut").await?;
+    reader.follow_on("disaster-recovery.md", "All machines lost power").await?;
     ensure!(n1.attempt("sudo quorate health").await?.code == Some(3), "healthy without a majority");
     try_join_all([n2, n3].map(TestMachine::power_on)).await?;
     reader.check_data().await?;
@@ -139,7 +142,7 @@ async fn add_and_move(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     reader.follow("Add a machine").await?;
     wait_members(reader.desk, &FOUR).await?;
     reader.put_primary_on("n1").await?;
-    reader.follow("Run operations").await?;
+    reader.follow("Switch over, or move a replica").await?;
     let nodes = reader.check_data().await?;
     ensure!(nodes == ["n2", "n1", "n4"], "{nodes:?}");
     Ok(())
@@ -152,10 +155,10 @@ async fn restart(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     };
     reader.put_primary_on("n2").await?;
     let before = (count(reader.desk, "switchover").await?, count(reader.desk, "failover").await?);
-    reader.follow("Restart a node").await?;
+    reader.follow("Restart the daemon").await?;
     ensure!(n2.unit("Result").await? == "success", "the stop was not orderly");
     ensure!(n2.attempt("pgrep -x postgres").await?.code == Some(1), "an instance outlived the daemon");
-    reader.follow("Restart a node").await?;
+    reader.follow("Restart the daemon").await?;
     ensure!(reader.check_data().await?[0] != "n2", "the primary stayed");
     let after = (count(reader.desk, "switchover").await?, count(reader.desk, "failover").await?);
     ensure!(after == (before.0 + 1, before.1), "switchovers and failovers: {before:?}, then {after:?}");
@@ -222,7 +225,7 @@ async fn lost_quorum(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     let removal = reader.desk.attempt(&format!("sudo quorate remove {} --detach", nodes[0])).await?;
     eprintln!("{}", removal.shown());
     ensure!(removal.code == Some(1) && removal.stderr.contains("acme.shop"), "a needed node: {removal:?}");
-    reader.follow("Recover from a lost quorum").await?;
+    reader.follow_on("disaster-recovery.md", "A database has lost its quorum").await?;
     try_join_all(lost.map(TestMachine::power_on)).await?;
     let replicas = lines(reader.desk, "SHOW REPLICAS", &["state", "replica"]).await?;
     let quarantined: Vec<&str> =

@@ -14,7 +14,7 @@ fn init_and_join_form_a_cluster_that_understands_the_manual() {
         mistakes_change_nothing(cluster).await?;
         cluster.add(4).await?;
         cluster.node(4).app().session().await?.run("CREATE TABLE kept ()").await?;
-        for page in ["install.md", "maintenance.md"] {
+        for page in ["install.md", "upgrade.md", "maintenance.md", "disaster-recovery.md"] {
             is_understood(cluster, &ManualPage::read(page)?).await.context(page)?;
         }
         Ok(())

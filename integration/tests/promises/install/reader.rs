@@ -58,6 +58,14 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Runs the first block under `heading` of another page, whose other blocks need not be run.
+    pub async fn follow_on(&mut self, page: &str, heading: &str) -> anyhow::Result<()> {
+        let open = std::mem::replace(&mut self.page, ManualPage::read(page)?);
+        let outcome = self.follow(heading).await;
+        self.page = open;
+        outcome
+    }
+
     async fn type_in(&mut self, command: &ManualCommand) -> anyhow::Result<()> {
         if command.machines.is_empty() {
             return command
