@@ -1,4 +1,4 @@
-//! The durations of all that is modelled. Those called measured are medians of a lost node in docs/benchmarks.md.
+//! The durations of all that is modelled. Those called measured are medians of a lost node in benchmarks/failover.md.
 
 use std::time::Duration;
 

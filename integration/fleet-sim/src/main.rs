@@ -1,4 +1,4 @@
-//! Measures the daemon's map, coordinator and planner in a fleet of modelled nodes. docs/scale.md says what is real.
+//! Measures the daemon's map, coordinator and planner in a fleet of modelled nodes. See docs/benchmarks.md.
 
 mod assumed;
 mod filling;
