@@ -173,7 +173,7 @@ impl Play<'_, '_> {
     }
 
     /// Only the lost backend knew whether a request had created its variable before it failed, so the variable may be
-    /// empty instead of NULL (docs/guarantees.md). If it is, plain PostgreSQL gets it too. Values must still be equal.
+    /// empty instead of NULL (docs/connect.md). If it is, plain PostgreSQL gets it too. Values must still be equal.
     async fn mirror_guesses(&mut self, step: &ProgramStep) -> anyhow::Result<Option<ReplyMismatch>> {
         while let Some(name) = self.pairs[step.client].guessed.pop_first() {
             let pair = &mut self.pairs[step.client];
