@@ -61,7 +61,7 @@ pub struct Config {
     pub pg_bin: Option<PathBuf>,
     /// The addresses to listen on, each as `"IP:port"`. All four must differ.
     pub listen: Listen,
-    /// The login that the admin port always has. See [Access](../access.md#operators) for others.
+    /// The login that the admin port always has. See [Security](../security.md#operators) for others.
     pub admin: AdminConfig,
     /// For a cluster that is not made by `quorate init`: its first nodes, this one included.
     #[serde(default)]
@@ -76,7 +76,7 @@ pub struct Config {
     /// until `ALTER CLUSTER` sets one.
     #[serde(default)]
     pub limits: LimitsConfig,
-    /// How this machine is shared and protected: see [Throttle](../throttle.md). A resource is pressed beyond its soft
+    /// How this machine is shared and protected: see [Resource limits](../resource-limits.md). A resource is pressed beyond its soft
     /// threshold, and in danger beyond its hard one.
     #[serde(default)]
     pub throttle: ThrottleConfig,
@@ -141,14 +141,14 @@ impl Peer {
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
     /// Absolute path of the PEM certificate chain that the client and admin ports show. It is reloaded when it changes.
-    /// Unset, they show the node's certificate.
+    /// Unset, they show a certificate from the cluster's CA.
     pub certificate: Option<PathBuf>,
     /// Absolute path of its PEM key.
     pub key: Option<PathBuf>,
     /// Seconds for which the node's own certificate is issued. It is renewed after two thirds of them. At least 10.
     pub node_lifetime_s: u64,
     /// Who must use TLS at this node: `"optional"`, `"remote"`, `"required"` or `"bound"`. It replaces the
-    /// [cluster's rule](../access.md#tls), and no server's rule goes below it.
+    /// [cluster's rule](../security.md#tls), and no server's rule goes below it.
     pub rule: Option<String>,
 }
 
@@ -281,7 +281,7 @@ pub struct ThrottleConfig {
     pub disk_soft_percent: u64,
     /// Likewise.
     pub disk_hard_percent: u64,
-    /// Available memory, in percent, or in as many quarters of a GB if that is less.
+    /// Available memory in percent. On a machine with more than 25 GB, each percent stands for 0.25 GB.
     pub memory_soft_percent: u64,
     /// Likewise.
     pub memory_hard_percent: u64,

@@ -52,7 +52,7 @@ const ACTIVITY_COLUMNS: &[Column] = &[
     float("transactions_per_s", "Of the clients of all nodes that answer."),
     float(
         "p99_ms",
-        "99 % of them took at most this long. It is the end of a class, and at most 10 s. NULL without any.",
+        "99 % of them took at most this long. It is a histogram bucket's upper bound, and at most 10 s. NULL without any.",
     ),
     int("sessions", "Clients that are connected."),
     int("waiting", "Those that wait for a server connection or for their turn."),

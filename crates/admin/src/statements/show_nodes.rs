@@ -39,7 +39,7 @@ const COLUMNS: &[Column] = &[
         "disk",
         "ok, throttling, or the disks that are nearly full, full or failing. NULL without a report.",
     ),
-    text("postgres", "Installed PostgreSQL majors. NULL until every node runs 0.3 or later."),
+    text("postgres", "Installed PostgreSQL majors."),
     text("collations", "Collation library versions for each major."),
     text("settings", "ok, or the values in its file that the cluster's settings override."),
     text("id", "Its id, by which the log names it. A machine that replaces it gets another."),
@@ -54,7 +54,7 @@ const COLUMNS: &[Column] = &[
     ),
     text("busy", "Which resource is beyond its hard threshold, or NULL."),
     text("drain", "What the node is drained for, until when, and what is left to do. NULL if it is not."),
-    text("tls", "Who must use TLS there: optional, remote, required or bound. NULL before release 0.7."),
+    text("tls", "Who must use TLS there: optional, remote, required or bound."),
     text(
         "users",
         "own if each logical server's instances have a user of their own there, else shared and why.",

@@ -29,7 +29,7 @@ fn page_of_pgbouncer_is_current() {
     let mut page = ReferencePage::new("The database pgbouncer", "crates/admin/src/statements/pgbouncer");
     page.paragraph(
         "The admin port's second database speaks PgBouncer's words, for the clients of the node that is asked. See\n\
-         [Watch](../watch.md#pgbouncers-tools).",
+         [Monitoring](../monitoring.md#pgbouncers-tools).",
     );
     for spec in PGBOUNCER_STATEMENTS.iter().filter(|spec| !spec.help.is_empty()) {
         describe(&mut page, PGBOUNCER_STATEMENTS, spec);

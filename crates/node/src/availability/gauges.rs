@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 /// Share of this month in which a commit was possible, over all databases.
 pub const AVAILABILITY: &str = "quorate_availability_ratio";
-/// The same for the database with the lowest share.
+/// This month's availability of the database with the lowest.
 pub const LOWEST_AVAILABILITY: &str = "quorate_lowest_availability_ratio";
-/// The same for each of the first 100 servers that this daemon has seen. NaN after a drop.
+/// This month's availability of each of the first 100 servers that this daemon has seen. NaN after a drop.
 pub const SERVER_AVAILABILITY: &str = "quorate_server_availability_ratio";
-/// The same for each of the first 100 databases that this daemon has seen. NaN after a drop.
+/// This month's availability of each of the first 100 databases that this daemon has seen. NaN after a drop.
 pub const DATABASE_AVAILABILITY: &str = "quorate_database_availability_ratio";
 /// Interruptions in this month, over all databases.
 pub const INTERRUPTIONS: &str = "quorate_interruptions";

@@ -14,7 +14,7 @@ const VERSION_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Args)]
 #[group(requires_all = ["version_command", "restart_command", "rollback_command"], conflicts_with = "postgres")]
 pub struct HookArgs {
-    /// For nodes of 0.5: a shell command that prints a node's installed "quorate --version". Like the next two, it
+    /// For nodes that you restart yourself: a shell command that prints a node's installed "quorate --version". Like the next two, it
     /// runs on this machine, with QUORATE_NODE and QUORATE_HOST set.
     #[arg(long, required = false, value_name = "COMMAND")]
     version_command: String,
