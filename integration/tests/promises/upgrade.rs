@@ -15,8 +15,8 @@ use std::path::Path;
 use std::time::Duration;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
-/// Proposes a command that the previous release cannot read.
-const NEW_STATEMENT: &str = "ALTER CLUSTER SET archive_keep = '3 days'";
+/// The first byte of the map's snapshots in the previous release and in this one.
+const SNAPSHOT_FORMATS: [u8; 2] = [9, 10];
 
 #[test]
 #[ignore = "make test-all"]
@@ -37,14 +37,14 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
                 cluster.admin().await?.run_operation(&order, operations::OPERATION_LIMIT).await?;
                 cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
                 expect(cluster, "SHOW NODES", "version", &[VERSION, VERSION, &former, &former]).await?;
-                new_statement_is_refused(cluster).await?;
+                cluster.admin().await?.rows("ALTER CLUSTER SET archive_keep = '3 days'").await?;
             }
             upgrade::restart(cluster, hook, node).await?;
             let fails = (hook, node) == (UpgradeHook::Restart, "n4");
             if fails {
                 cluster.wait_alive(node).await?;
                 expect(cluster, "SHOW NODES", "version", &[VERSION; 4]).await?;
-                new_statement_is_refused(cluster).await?;
+                store_snapshot(cluster, node, SNAPSHOT_FORMATS[0]).await?;
             }
             Ok(!fails)
         });
@@ -64,8 +64,11 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
         eprintln!("{resumed}");
         ensure!(resumed.contains("(1 of 1): n4"), "more than the last node was taken");
         expect(cluster, "SHOW NODES", "version", &[VERSION; 4]).await?;
-        cluster.admin().await?.rows(NEW_STATEMENT).await?;
-        // A database of the previous release is archived without a restart.
+        store_snapshot(cluster, "n4", SNAPSHOT_FORMATS[1]).await?;
+        upgrade::restart(cluster, UpgradeHook::Restart, "n4").await?;
+        cluster.wait_alive("n4").await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        // A database of the previous release can be archived.
         let (admin, store) = (cluster.admin().await?, tempfile::tempdir()?);
         admin.rows(&format!("ALTER CLUSTER SET archive = '{}'", store.path().display())).await?;
         backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
@@ -178,10 +181,20 @@ async fn refused(cluster: &Cluster, args: &[&str], why: &str) -> anyhow::Result<
     Ok(())
 }
 
-async fn new_statement_is_refused(cluster: &Cluster) -> anyhow::Result<()> {
-    let (code, _) = cluster.admin().await?.expect_error(NEW_STATEMENT).await?;
-    ensure!(code == "55000", "a command that the old release cannot read was refused with {code}");
-    Ok(())
+/// Changes the map until the node has stored a snapshot in that format, which it must read at its next start.
+async fn store_snapshot(cluster: &Cluster, node: &str, format: u8) -> anyhow::Result<()> {
+    let (admin, log) = (cluster.admin().await?, cluster.node(node)?.data_dir.with_file_name("log"));
+    let earlier = std::fs::read(&log)?.len();
+    wait::until("a snapshot is stored", UPGRADE_LIMIT, async || {
+        admin.rows(&"ALTER CLUSTER SET balance_count = 5;".repeat(50)).await?;
+        let text = String::from_utf8_lossy(&std::fs::read(&log)?[earlier..]).into_owned();
+        let Some(line) = text.lines().find(|line| line.contains("storing a snapshot")) else {
+            return Ok(Err(()));
+        };
+        ensure!(line.contains(&format!(" format={format} ")), "{line}");
+        Ok(Ok(()))
+    })
+    .await
 }
 
 async fn column(cluster: &Cluster, statement: &str, name: &str) -> anyhow::Result<Vec<String>> {

@@ -96,6 +96,11 @@ impl FakeCluster {
         self.apply(Command::Reconfigure { database, version, change }).unwrap();
     }
 
+    /// The map without its audit records, which a refused statement adds too.
+    pub fn state(&self) -> PartitionMap {
+        PartitionMap { access: Default::default(), ..PartitionMap::clone(&self.map()) }
+    }
+
     /// Brings a database that was just created into phase Stable and ends its operation.
     pub fn settle(&self, name: &str) {
         let map = self.map.borrow().clone();

@@ -8,14 +8,9 @@ use quorate_model::*;
 use tokio_postgres::Client;
 
 /// Nine databases on n1, n2 and n3, with all primaries on n1.
-async fn lopsided(version: &str) -> (Port, Client) {
+async fn lopsided() -> (Port, Client) {
     let port = port().await;
     let (cluster, client) = (&port.cluster, admin(&port).await);
-    for record in cluster.map().nodes.values() {
-        cluster
-            .apply(Command::RegisterNode(NodeRecord { version: version.to_owned(), ..record.clone() }))
-            .unwrap();
-    }
     cluster
         .apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
         .unwrap();
@@ -42,10 +37,10 @@ async fn column(client: &Client, statement: &str, name: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn a_dry_run_changes_nothing_and_the_plan_is_the_one_that_was_printed() {
-    let (port, client) = lopsided("0.6.0").await;
+    let (port, client) = lopsided().await;
     let states = column(&client, "SHOW BALANCE", "balance").await;
     assert_eq!([&states[0], &states[3]], ["primaries high", "copies low"]);
-    let before = port.cluster.map();
+    let before = port.cluster.state();
     let reasons = column(&client, "rebalance dry run", "reason").await;
     assert_eq!((reasons[0].as_str(), port.cluster.map()), ("primaries: n1 has 9, n2 has 0", before));
     let costs = column(&client, "REBALANCE", "cost").await;
@@ -58,7 +53,7 @@ async fn a_dry_run_changes_nothing_and_the_plan_is_the_one_that_was_printed() {
 
 #[tokio::test]
 async fn settings_are_checked_and_take_effect() {
-    let (_port, client) = lopsided("0.6.0").await;
+    let (_port, client) = lopsided().await;
     client
         .batch_execute("ALTER CLUSTER SET balance = 'Automatic'; ALTER CLUSTER SET balance_count = 20")
         .await
@@ -77,11 +72,11 @@ async fn settings_are_checked_and_take_effect() {
 
 #[tokio::test]
 async fn a_drain_is_refused_with_what_is_in_the_way() {
-    let (port, client) = lopsided("0.6.0").await;
+    let (port, client) = lopsided().await;
     assert_eq!(column(&client, "CAN STOP NODE n1", "result").await, ["n1 can stop"]);
     port.cluster.reports.lock()[0].run = RunState::Hung;
     port.cluster.disks.lock().insert(NodeId(4), disk_report(DiskState::Healthy));
-    let before = port.cluster.map();
+    let before = port.cluster.state();
     for (statement, why) in [
         ("CAN STOP NODE n1", "s.d0: the copy on n2 is not ready"),
         ("DRAIN NODE n3 FOR RESTART", "s.d0: the copy on n2 is not ready"),
@@ -92,7 +87,7 @@ async fn a_drain_is_refused_with_what_is_in_the_way() {
         let refusal = refusal(&client, statement).await;
         assert!(refusal.ends_with(why), "{statement}: {refusal}");
     }
-    assert_eq!(port.cluster.map(), before);
+    assert_eq!(port.cluster.state(), before);
 
     assert!(column(&client, "DRAIN NODE n2 FOR RESTART", "result").await[0].starts_with("n2 may be stopped"));
     let nodes = client.query("SHOW NODES", &[]).await.unwrap();
@@ -100,12 +95,12 @@ async fn a_drain_is_refused_with_what_is_in_the_way() {
     assert!(refusal(&client, "SWITCHOVER DATABASE s.d1 TO n2").await.ends_with("n2 is drained"));
     assert!(refusal(&client, "CAN STOP NODE n4").await.contains("n2 is drained for a restart"));
     client.batch_execute("UNDRAIN NODE n2; UNDRAIN NODE n2").await.unwrap();
-    assert_eq!(port.cluster.map(), before);
+    assert_eq!(port.cluster.state(), before);
 }
 
 #[tokio::test]
 async fn a_plan_whose_steps_were_dropped_is_no_success() {
-    let (port, client) = lopsided("0.6.0").await;
+    let (port, client) = lopsided().await;
     client.batch_execute("REBALANCE").await.unwrap();
     let outcome = crate::plan_outcome::PlanOutcome::awaiting(&port.cluster.map());
     client.batch_execute("CANCEL REBALANCE").await.unwrap();
@@ -114,14 +109,14 @@ async fn a_plan_whose_steps_were_dropped_is_no_success() {
 
 #[tokio::test]
 async fn a_node_that_was_emptied_is_not_opened_by_a_drain_for_a_restart() {
-    let (_port, client) = lopsided("0.6.0").await;
+    let (_port, client) = lopsided().await;
     client.batch_execute("DRAIN NODE n4 EMPTY").await.unwrap();
     assert!(refusal(&client, "DRAIN NODE n4 FOR RESTART").await.contains("drained to be empty"));
 }
 
 #[tokio::test]
 async fn nobody_waits_for_ever_for_a_plan_without_a_leader() {
-    let (port, client) = lopsided("0.6.0").await;
+    let (port, client) = lopsided().await;
     client.batch_execute("REBALANCE").await.unwrap();
     let leader_stays_away = async {
         loop {

@@ -17,9 +17,6 @@ impl Scene {
     async fn new(nodes: [(&[u32], &str); 4]) -> Scene {
         let port = port().await;
         for (record, (majors, libraries)) in port.cluster.map().nodes.values().zip(nodes) {
-            port.cluster
-                .apply(Command::RegisterNode(NodeRecord { version: "0.3.0".to_owned(), ..record.clone() }))
-                .unwrap();
             let installed: Vec<_> = majors.iter().map(|major| (*major, libraries.to_owned())).collect();
             let facts = postgres::node_facts(&installed, majors);
             port.cluster.apply(Command::SetNodeFacts { node: record.id, facts }).unwrap();

@@ -6,12 +6,8 @@ use quorate_config::token::JoinToken;
 use quorate_model::*;
 use tokio_postgres::Client;
 
-async fn upgraded(nodes: u64) -> (Port, Client) {
+async fn connected() -> (Port, Client) {
     let port = port().await;
-    for record in port.cluster.map().nodes.values().take(nodes as usize) {
-        let record = NodeRecord { version: "0.4.0".to_owned(), ..record.clone() };
-        port.cluster.apply(Command::RegisterNode(record)).unwrap();
-    }
     let client = admin(&port).await;
     (port, client)
 }
@@ -24,7 +20,7 @@ pub(super) async fn refusal(client: &Client, statement: &str) -> String {
 
 #[tokio::test]
 async fn the_map_keeps_a_token_without_its_secret_until_it_is_dropped() {
-    let (port, client) = upgraded(4).await;
+    let (port, client) = connected().await;
     let made = client.query_one("create token valid '1 min' uses 2", &[]).await.unwrap();
     let token = JoinToken::parse(made.get("token")).unwrap();
     let check = |now_ms| port.cluster.map().roster.check_token(&token.hash(), &[0; 32], now_ms);
@@ -40,7 +36,7 @@ async fn the_map_keeps_a_token_without_its_secret_until_it_is_dropped() {
 
 #[tokio::test]
 async fn a_removal_keeps_the_majority_and_the_key_of_the_authority() {
-    let (port, client) = upgraded(4).await;
+    let (port, client) = connected().await;
     assert!(refusal(&client, "REMOVE NODE n1 NOWAIT").await.contains("authority's key"));
     port.cluster.usable.lock().retain(|node| node.0 <= 2);
     assert!(refusal(&client, "REMOVE NODE n2 NOWAIT").await.contains("no majority, because n3 is down"));

@@ -8,12 +8,9 @@ use quorate_model::*;
 use tokio_postgres::Client;
 
 /// Four nodes with two processors and 100 GB, and the server `s`.
-async fn cluster(version: &str) -> (Port, Client) {
+async fn cluster() -> (Port, Client) {
     let port = port().await;
     for record in port.cluster.map().nodes.values() {
-        port.cluster
-            .apply(Command::RegisterNode(NodeRecord { version: version.to_owned(), ..record.clone() }))
-            .unwrap();
         let machine = [(CORES_FACT, "2000"), (DISK_FACT, "107374182400")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
         let facts =
@@ -35,7 +32,7 @@ async fn shown(client: &Client, statement: &str, columns: usize) -> Vec<String> 
 
 #[tokio::test]
 async fn objectives_are_typed_in_many_ways_and_shown_with_their_source() {
-    let (_port, client) = cluster("0.5.0").await;
+    let (_port, client) = cluster().await;
     let statements = "create tier Small set (cpu = .05, storage = 1.5GB, sessions = 9); \
         CREATE TIER copy LIKE small (sessions = unlimited); \
         ALTER SERVER s SET (tier = 'COPY', log_rate = 10 MB/s); \
@@ -63,7 +60,7 @@ async fn objectives_are_typed_in_many_ways_and_shown_with_their_source() {
 
 #[tokio::test]
 async fn mistakes_are_refused_with_their_cause() {
-    let (_port, client) = cluster("0.5.0").await;
+    let (_port, client) = cluster().await;
     for (values, expected) in [
         ("storage = 5", "22023 storage must be between 16MB and 1024TB, not 5B"),
         ("storage = -1", "22023 \"-1\" is not a valid value for storage"),
@@ -78,7 +75,7 @@ async fn mistakes_are_refused_with_their_cause() {
 
 #[tokio::test]
 async fn databases_go_where_their_promise_fits_until_none_is_left() {
-    let (_port, client) = cluster("0.5.0").await;
+    let (_port, client) = cluster().await;
     client.batch_execute("ALTER SERVER s SET (cpu = 1)").await.unwrap();
     for name in ["a", "b", "c", "d"] {
         client.batch_execute(&format!("CREATE DATABASE s.{name}")).await.unwrap();
@@ -95,7 +92,7 @@ async fn databases_go_where_their_promise_fits_until_none_is_left() {
 
 #[tokio::test]
 async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
-    let (_port, client) = cluster("0.9.0").await;
+    let (_port, client) = cluster().await;
     let statements = "CREATE DATABASE s.d; ALTER CLUSTER SET archive_keep = '3 days'; ALTER SERVER s SET tier = basic; \
         ALTER DATABASE s.d SET pool_mode = transaction; ALTER SERVER s SET sessions = 7";
     client.batch_execute(statements).await.unwrap();
@@ -125,7 +122,7 @@ async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
 
 #[tokio::test]
 async fn a_wrong_name_gets_the_right_one() {
-    let (_port, client) = cluster("0.9.0").await;
+    let (_port, client) = cluster().await;
     for (statement, hint) in [
         ("ALTER DATABASE s.d SET pool_mdoe = 'session'", "Did you mean pool_mode?"),
         ("ALTER CLUSTER RESET archive_kep", "Did you mean archive_keep?"),

@@ -185,7 +185,10 @@ async fn events_show_their_steps() {
         steps: vec![StepTime { name: "detect".to_owned(), micros: 12_100 }],
     };
     port.cluster.apply(Command::Record(event)).unwrap();
-    let row = client.query_one("SHOW EVENTS", &[]).await.unwrap();
+    let rows = client.query("SHOW EVENTS", &[]).await.unwrap();
+    let [row] = Vec::from_iter(rows.iter().filter(|row| row.get::<_, &str>("event") != "order"))[..] else {
+        panic!("{rows:?}")
+    };
     assert_eq!(row.get::<_, i64>("id"), 1);
     assert_eq!(row.get::<_, String>("time"), "2026-03-01T07:05:09.042Z");
     assert_eq!(row.get::<_, String>("event"), "failover");
@@ -207,7 +210,7 @@ async fn refused(client: &Client, statement: &str) -> (String, String) {
 async fn invalid_statements_change_nothing() {
     let (port, client) = with_app().await;
     port.cluster.usable.lock().remove(&NodeId(3));
-    let before = port.cluster.map();
+    let before = port.cluster.state();
     for (statement, code, says) in [
         ("CREATE SERVER demo ADMIN d PASSWORD 'x'", "42710", "already exists"),
         ("CREATE SERVER \"Demo\" ADMIN d PASSWORD 'x'", "42602", "not usable"),
@@ -215,7 +218,7 @@ async fn invalid_statements_change_nothing() {
         ("CREATE SERVER s ADMIN d PASSWORD ''", "22023", "password"),
         ("CREATE DATABASE demo.app", "42P04", "already exists"),
         ("CREATE DATABASE dmeo.x", "42704", "Did you mean \"demo\"?"),
-        ("CREATE DATABASE demo.postgres", "42602", "reserved"),
+        ("CREATE DATABASE demo.template1", "42602", "reserved"),
         ("DROP SERVER demo", "2BP01", "still has databases"),
         ("DROP DATABASE demo.ap", "3D000", "Did you mean \"demo.app\"?"),
         ("SWITCHOVER DATABASE demo.app TO n1", "55000", "already holds the primary"),
@@ -233,7 +236,7 @@ async fn invalid_statements_change_nothing() {
     }
     *port.cluster.leaderless.lock() = true;
     assert_eq!(refused(&client, "DROP DATABASE demo.app").await.0, "57P03");
-    assert_eq!(before, port.cluster.map());
+    assert_eq!(before, port.cluster.state());
     // SHOW works without a leader.
     assert_eq!(client.query("SHOW DATABASES", &[]).await.unwrap().len(), 1);
 }

@@ -169,6 +169,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             last_membership: self.state.membership.clone(),
             snapshot_id: format!("{}-{at}", self.node),
         };
+        tracing::info!(index = at, format = data[0], bytes = data.len(), "storing a snapshot of the map");
         let stored = StoredSnapshot { meta, data: Arc::new(data) };
         let snapshot = readable(&stored);
         store_snapshot(&self.writer, &self.current, &self.kept, stored).await?;
