@@ -19,7 +19,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test-all [PART]      the full run from a fresh seed, or the jobs or tests named PART; goes on where it stopped
   lint                 formatting, clippy, rustdoc, dependencies, and `check`
   check                layers, module cycles, type names, safety rules, links
-  docs                 regenerate the reference and the benchmark tables";
+  docs                 regenerate the reference";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
