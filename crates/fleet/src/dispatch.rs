@@ -40,7 +40,7 @@ pub fn next_commands(
         };
         for step in round.evacuate(node, goal, &is_paused) {
             let PlanStep { database, from, to, .. } = step;
-            // A removal also runs among nodes of release 0.5.
+            // The map accepts `Evacuate` only for a drain.
             let command = match step.action {
                 _ if !map.is_leaving(id) => Command::Fleet(FleetCommand::Evacuate { step, now_ms }),
                 StepAction::Swap => Command::BeginSwitchover { database, to: Some(to), now_ms },

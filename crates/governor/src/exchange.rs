@@ -81,7 +81,7 @@ impl Handler for ThrottleService {
     }
 }
 
-/// The reports of the nodes of 0.5 or later that answer in time.
+/// The reports of the nodes that answer in time.
 pub async fn ask(
     peers: &Peers,
     map: &PartitionMap,

@@ -240,7 +240,6 @@ struct CancelRebalance;
 impl AdminStatement for CancelRebalance {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
-        // Only a cluster of release 0.6 has a plan.
         if !map.fleet.plan.is_empty() {
             session.propose(Command::Fleet(FleetCommand::CancelPlan)).await?;
         }

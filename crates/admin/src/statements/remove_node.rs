@@ -113,9 +113,6 @@ impl AdminStatement for CancelRemoval {
         if !map.is_leaving(node) {
             return Err(CommandError::WrongPhase(format!("{} is not being removed", self.name)).into());
         }
-        // A node of an earlier release cannot read the entries since its removal began.
-        let mut kept = PartitionMap::clone(&map);
-        kept.roster.leaving.remove(&node);
         session.propose(Command::CancelRemoval(node)).await?;
         // It may as well be an operator's own move.
         let map = session.fresh_map().await;

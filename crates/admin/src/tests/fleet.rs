@@ -42,7 +42,7 @@ async fn a_dry_run_changes_nothing_and_the_plan_is_the_one_that_was_printed() {
     assert_eq!([&states[0], &states[3]], ["primaries high", "copies low"]);
     let before = port.cluster.state();
     let reasons = column(&client, "rebalance dry run", "reason").await;
-    assert_eq!((reasons[0].as_str(), port.cluster.map()), ("primaries: n1 has 9, n2 has 0", before));
+    assert_eq!((reasons[0].as_str(), port.cluster.state()), ("primaries: n1 has 9, n2 has 0", before));
     let costs = column(&client, "REBALANCE", "cost").await;
     assert!(costs[0] == "a switchover" && costs.contains(&"copies 7 MB".to_owned()), "{costs:?}");
     assert_eq!(column(&client, "SHOW PLAN", "reason").await, reasons);

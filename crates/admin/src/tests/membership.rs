@@ -3,7 +3,6 @@
 use super::protocol::{Port, admin, port};
 use crate::AdminContext;
 use quorate_config::token::JoinToken;
-use quorate_model::*;
 use tokio_postgres::Client;
 
 async fn connected() -> (Port, Client) {

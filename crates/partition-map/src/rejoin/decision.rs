@@ -6,29 +6,23 @@ use std::collections::BTreeMap;
 
 /// What a peer reports about this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PeerReport {
-    /// The peer runs release 0.1, which records no incarnations.
-    Unsupported,
-    Known {
-        incarnation: Option<u64>,
-        /// The peer's map contains this node.
-        registered: bool,
-        /// The peer has a log.
-        initialised: bool,
-        /// The peer leads the group, so it has every acknowledged entry.
-        leads: bool,
-        /// What the peer knows this node to have had on disk. Empty from release 0.2, as is `voters`.
-        durable: DurableMark,
-        voters: KnownVoters,
-    },
+pub(crate) struct PeerReport {
+    pub(crate) incarnation: Option<u64>,
+    /// The peer's map contains this node.
+    pub(crate) registered: bool,
+    /// The peer has a log.
+    pub(crate) initialised: bool,
+    /// The peer leads the group, so it has every acknowledged entry.
+    pub(crate) leads: bool,
+    /// What the peer knows this node to have had on disk.
+    pub(crate) durable: DurableMark,
+    pub(crate) voters: KnownVoters,
 }
 
 impl PeerReport {
     /// A peer that knows nothing of an established node has lost its own state, so its report does not count.
     fn has_lost_state(&self, own: StoreSummary) -> bool {
-        !own.is_empty
-            && own.incarnation.is_some()
-            && matches!(self, PeerReport::Known { incarnation: None, registered: false, .. })
+        !own.is_empty && own.incarnation.is_some() && self.incarnation.is_none() && !self.registered
     }
 }
 
@@ -50,11 +44,8 @@ pub(crate) fn decide(
     reports: &BTreeMap<NodeId, PeerReport>,
     voters: &KnownVoters,
 ) -> StartupDecision {
-    let knows_more = |memory: &PeerReport| match *memory {
-        PeerReport::Unsupported => false,
-        PeerReport::Known { incarnation, registered, durable, .. } => {
-            incarnation > own.incarnation || durable > own.durable || (own.is_empty && registered)
-        }
+    let knows_more = |&PeerReport { incarnation, registered, durable, .. }: &PeerReport| {
+        incarnation > own.incarnation || durable > own.durable || (own.is_empty && registered)
     };
     if reports.values().any(knows_more) {
         return StartupDecision::Outdated;
@@ -65,8 +56,8 @@ pub(crate) fn decide(
     let voters = newest_voters(voters, own, reports);
     // An empty node may have been part of a quorum of the existing group. Either the leader must answer, or
     // enough voters to include another member of any such quorum.
-    let exists = reports.values().any(|m| matches!(m, PeerReport::Known { initialised: true, .. }));
-    let is_led = reports.values().any(|m| matches!(m, PeerReport::Known { leads: true, .. }));
+    let exists = reports.values().any(|m| m.initialised);
+    let is_led = reports.values().any(|m| m.leads);
     let enough = if own.is_empty && exists && !is_led {
         voters.exceed(|all| all - all / 2, counts)
     } else {
@@ -81,12 +72,12 @@ pub(super) fn newest_voters<'a>(
     own: StoreSummary,
     reports: &'a BTreeMap<NodeId, PeerReport>,
 ) -> &'a KnownVoters {
-    reports.values().filter(|memory| !memory.has_lost_state(own)).fold(local, |newest, memory| match memory {
-        PeerReport::Known { voters, .. } if voters.as_of > newest.as_of && !voters.configs.is_empty() => {
-            voters
-        }
-        _ => newest,
-    })
+    let known =
+        reports.values().filter(|report| !report.has_lost_state(own) && !report.voters.configs.is_empty());
+    known.fold(
+        local,
+        |newest, report| if report.voters.as_of > newest.as_of { &report.voters } else { newest },
+    )
 }
 
 #[cfg(test)]
@@ -98,14 +89,7 @@ mod tests {
 
     fn memory(incarnation: Option<u64>, initialised: bool, leads: bool) -> PeerReport {
         let (durable, voters) = Default::default();
-        PeerReport::Known {
-            incarnation,
-            registered: incarnation.is_some(),
-            initialised,
-            leads,
-            durable,
-            voters,
-        }
+        PeerReport { incarnation, registered: incarnation.is_some(), initialised, leads, durable, voters }
     }
 
     fn knows(incarnation: Option<u64>) -> PeerReport {
@@ -113,7 +97,7 @@ mod tests {
     }
 
     fn witness(durable: DurableMark, voters: KnownVoters) -> PeerReport {
-        PeerReport::Known {
+        PeerReport {
             incarnation: Some(7),
             registered: true,
             initialised: true,
@@ -171,7 +155,6 @@ mod tests {
             "the peer missed the announcement"
         );
         assert_eq!(decided(own, &[(2, knows(Some(7))), (4, knows(Some(8)))]), StartupDecision::Outdated);
-        assert_eq!(decided(own, &[(2, PeerReport::Unsupported)]), StartupDecision::Intact);
         assert_eq!(decided(own, &[]), StartupDecision::Wait { emptied: vec![] });
         // The peer has lost its state.
         assert_eq!(decided(own, &[(2, knows(None))]), StartupDecision::Wait { emptied: vec![NodeId(2)] });

@@ -55,7 +55,7 @@ impl StartupCheck<'_> {
                 StartupDecision::Intact => return true,
                 StartupDecision::Outdated => return false,
                 StartupDecision::Wait { emptied } => {
-                    let exists = |m: &PeerReport| matches!(m, PeerReport::Known { initialised: true, .. });
+                    let exists = |m: &PeerReport| m.initialised;
                     if own.is_empty && reports.values().any(exists) {
                         self.report_fault(
                             "this node has no copy of the partition map, and too few voters answer to confirm that it is a new node"
@@ -98,17 +98,12 @@ impl StartupCheck<'_> {
     }
 
     async fn query_peer(&self, node: NodeId) -> Option<PeerReport> {
-        match self.ask_one(node, &MapRequest::LastIncarnation).await.ok()? {
-            MapResponse::LastIncarnation { incarnation, registered, initialised, leads } => {
-                let (durable, voters) = match self.call(node, &MapRequest::Evidence).await {
-                    Ok(MapResponse::Evidence { durable, voters }) => (durable, voters),
-                    // The peer runs release 0.2. This node's map may be too old to show that.
-                    Err(CallError::Refused(_)) => Default::default(),
-                    _ => return None,
-                };
-                Some(PeerReport::Known { incarnation, registered, initialised, leads, durable, voters })
-            }
-            MapResponse::Status { .. } => Some(PeerReport::Unsupported),
+        let first = self.call(node, &MapRequest::LastIncarnation).await.ok()?;
+        match (first, self.call(node, &MapRequest::Evidence).await.ok()?) {
+            (
+                MapResponse::LastIncarnation { incarnation, registered, initialised, leads },
+                MapResponse::Evidence { durable, voters },
+            ) => Some(PeerReport { incarnation, registered, initialised, leads, durable, voters }),
             _ => None,
         }
     }
@@ -120,9 +115,7 @@ impl StartupCheck<'_> {
     /// Announces the incarnation, and returns when a majority of the voters has stored it.
     pub(crate) async fn announce(&mut self, incarnation: u64) {
         loop {
-            let read = |answer| {
-                matches!(answer, Ok(MapResponse::Recorded | MapResponse::Status { .. })).then_some(())
-            };
+            let read = |answer| matches!(answer, Ok(MapResponse::Recorded)).then_some(());
             let is_enough = |noted: &BTreeMap<NodeId, ()>| {
                 self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
             };
@@ -152,10 +145,7 @@ impl StartupCheck<'_> {
             }
             let reports = self.query_peers(|_| false).await;
             self.learn_voters(&reports);
-            let incarnations = reports.into_values().filter_map(|memory| match memory {
-                PeerReport::Known { incarnation, .. } => incarnation,
-                PeerReport::Unsupported => None,
-            });
+            let incarnations = reports.into_values().filter_map(|report| report.incarnation);
             incarnation = incarnation.max(incarnations.max().map_or(0, |latest| latest + 1));
             sleep(LEAVE_PAUSE).await;
         }
@@ -175,10 +165,10 @@ impl StartupCheck<'_> {
     async fn ask<T>(
         &self,
         question: &MapRequest,
-        read: fn(Result<MapResponse, ()>) -> Option<T>,
+        read: fn(Result<MapResponse, CallError>) -> Option<T>,
         is_enough: impl Fn(&BTreeMap<NodeId, T>) -> bool,
     ) -> BTreeMap<NodeId, T> {
-        self.gather(|node| self.ask_one(node, question).map(read), is_enough).await
+        self.gather(|node| self.call(node, question).map(read), is_enough).await
     }
 
     /// Queries all peers concurrently, until the responses suffice or [`ROUND`] has passed.
@@ -199,20 +189,6 @@ impl StartupCheck<'_> {
             responses.extend(answer.map(|answer| (node, answer)));
         }
         responses
-    }
-
-    /// Returns the peer's status instead if its release does not understand the request.
-    async fn ask_one(&self, node: NodeId, question: &MapRequest) -> Result<MapResponse, ()> {
-        let mut answer = self.call(node, question).await;
-        if matches!(answer, Err(CallError::Refused(_))) {
-            let status = self.call(node, &MapRequest::Status).await;
-            // Retry: the peer may have registered the service only after the first call.
-            answer = self.call(node, question).await;
-            if matches!(answer, Err(CallError::Refused(_))) {
-                answer = status;
-            }
-        }
-        answer.map_err(|_| ())
     }
 
     async fn call(&self, node: NodeId, question: &MapRequest) -> Result<MapResponse, CallError> {

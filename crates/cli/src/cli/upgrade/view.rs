@@ -1,6 +1,6 @@
 //! The cluster as the admin port shows it, and what an upgrade concludes from that. Pure.
 //!
-//! It reads only columns that release 0.5 has too.
+//! It reads only columns that the previous release has too.
 
 use std::collections::BTreeMap;
 
