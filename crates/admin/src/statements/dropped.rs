@@ -4,7 +4,7 @@ use super::set_aside::{wait_until_back, wait_until_set_aside};
 use super::{StatementSpec, backups};
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
+use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_backup::restore_plan::of_dropped;
@@ -17,14 +17,13 @@ use quorate_model::{
 };
 use std::sync::Arc;
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "DROPPED"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW DROPPED",
-    help: "lists the dropped databases whose data is kept, the latest first",
-    example: "SHOW DROPPED",
-    parse: |_| Ok(Arc::new(ShowDropped)),
-};
+pub const SHOW: StatementSpec = show!(
+    "DROPPED",
+    VIEWER,
+    COLUMNS,
+    show_dropped,
+    "lists the dropped databases whose data is kept, the latest first"
+);
 
 pub const UNDROP: StatementSpec = StatementSpec {
     words: &["UNDROP", "DATABASE"],
@@ -117,31 +116,19 @@ impl DroppedChoice {
     }
 }
 
-#[derive(Debug)]
-struct ShowDropped;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowDropped {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let keep_ms = u64::from(map.integer_setting(SettingOwner::Cluster, &KEEP_DROPPED_S)) * 1_000;
-        let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
-            let server =
-                map.servers.get(&record.server).map(|server| server.name.clone()).unwrap_or_default();
-            let nodes =
-                Vec::from_iter(record.replicas.values().map(|replica| map.name_of(replica.node))).join(",");
-            let (name, id) = (record.name.clone(), record.id.to_string());
-            [server, name, id, iso8601(*at_ms), by.clone(), iso8601(at_ms + keep_ms), nodes]
-                .map(Into::into)
-                .into()
-        };
-        let rows = map.tenants.dropped_by_age().into_iter().map(row).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_dropped(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let keep_ms = u64::from(map.integer_setting(SettingOwner::Cluster, &KEEP_DROPPED_S)) * 1_000;
+    let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
+        let server = map.servers.get(&record.server).map(|server| server.name.clone()).unwrap_or_default();
+        let nodes =
+            Vec::from_iter(record.replicas.values().map(|replica| map.name_of(replica.node))).join(",");
+        let (name, id) = (record.name.clone(), record.id.to_string());
+        [server, name, id, iso8601(*at_ms), by.clone(), iso8601(at_ms + keep_ms), nodes]
+            .map(Into::into)
+            .into()
+    };
+    Ok(map.tenants.dropped_by_age().into_iter().map(row).collect())
 }
 
 #[derive(Debug)]

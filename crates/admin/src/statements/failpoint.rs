@@ -2,7 +2,7 @@
 
 use super::StatementSpec;
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
+use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
@@ -34,29 +34,11 @@ impl AdminStatement for Failpoint {
     }
 }
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "FAILPOINTS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW FAILPOINTS",
-    help: "",
-    example: "",
-    parse: |_| Ok(Arc::new(ShowFailpoints)),
-};
+pub const SHOW: StatementSpec = show!("FAILPOINTS", VIEWER, COLUMNS, show_failpoints, "");
 
 const COLUMNS: &[Column] = &[text("name", "A failpoint that this process has passed.")];
 
 /// The points that this daemon passed.
-#[derive(Debug)]
-struct ShowFailpoints;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowFailpoints {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let rows = session.context.failpoints_passed().into_iter().map(|name| vec![name.into()]).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_failpoints(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    Ok(session.context.failpoints_passed().into_iter().map(|name| vec![name.into()]).collect())
 }

@@ -1,5 +1,8 @@
 //! The admin statements, one per file. The table below drives the parser, `SHOW HELP` and the reference page.
 
+#[macro_use]
+mod report;
+
 mod alter;
 mod backups;
 mod cancel_operation;

@@ -4,7 +4,7 @@ use super::StatementSpec;
 use super::passwords::Password;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
+use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Operator;
 use quorate_model::{AccessCommand, Command, OperatorRole, SqlError};
@@ -54,14 +54,8 @@ pub const DROP: StatementSpec = StatementSpec {
     parse: |cursor| Ok(Arc::new(OperatorChange::Drop(cursor.name(NAME)?))),
 };
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "OPERATORS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW OPERATORS",
-    help: "lists who may log in to this admin port",
-    example: "SHOW OPERATORS",
-    parse: |_| Ok(Arc::new(ShowOperators)),
-};
+pub const SHOW: StatementSpec =
+    show!("OPERATORS", VIEWER, COLUMNS, show_operators, "lists who may log in to this admin port");
 
 fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, SqlError> {
     let role = OperatorRole::ALL.into_iter().find(|role| cursor.accept(role.name()));
@@ -114,25 +108,9 @@ const COLUMNS: &[Column] = &[
     text("source", "cluster, or file for the login in the answering node's file."),
 ];
 
-#[derive(Debug)]
-struct ShowOperators;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowOperators {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let of_map =
-            map.access.operators.iter().map(|(name, operator)| [name, operator.role.name(), "cluster"]);
-        let all =
-            [[session.file_user.as_str(), OperatorRole::Admin.name(), "file"]].into_iter().chain(of_map);
-        Ok(StatementResult::Rows {
-            tag: "SHOW",
-            columns: COLUMNS,
-            rows: all.map(|row| row.map(Into::into).into()).collect(),
-        })
-    }
+async fn show_operators(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let of_map = map.access.operators.iter().map(|(name, operator)| [name, operator.role.name(), "cluster"]);
+    let all = [[session.file_user.as_str(), OperatorRole::Admin.name(), "file"]].into_iter().chain(of_map);
+    Ok(all.map(|row| row.map(Into::into).into()).collect())
 }

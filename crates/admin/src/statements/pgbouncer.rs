@@ -12,8 +12,8 @@ pub use pools::{CONFIG, DATABASES, LISTS, POOLS, VERSION};
 pub use stats::{STATS, STATS_AVERAGES, STATS_TOTALS};
 
 use crate::context::AdminContext;
-use crate::result::{Column, ResultRow, StatementResult};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::ResultRow;
+use crate::statement::StatementContext;
 use quorate_model::SqlError;
 use quorate_proxy::SessionControl;
 
@@ -24,35 +24,16 @@ fn session_control(session: &StatementContext) -> Result<SessionControl, SqlErro
 }
 
 /// A `SHOW` whose rows follow from what this node knows.
-#[derive(Debug)]
-struct LocalShow {
-    columns: &'static [Column],
-    rows: fn(&dyn AdminContext, &SessionControl) -> Vec<ResultRow>,
-}
-
-#[async_trait::async_trait]
-impl AdminStatement for LocalShow {
-    fn columns(&self) -> &'static [Column] {
-        self.columns
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let rows = (self.rows)(session.context.as_ref(), &session_control(session)?);
-        Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns, rows })
-    }
-}
-
-/// The entry of `SHOW word` in the table of statements.
 macro_rules! local_show {
     ($word:literal, $help:literal, $columns:expr, $rows:expr) => {
-        StatementSpec {
-            words: &["SHOW", $word],
-            permission: crate::permission::Permission::VIEWER,
-            syntax: concat!("SHOW ", $word),
-            help: $help,
-            example: concat!("SHOW ", $word),
-            parse: |_| Ok(std::sync::Arc::new(super::LocalShow { columns: $columns, rows: $rows })),
-        }
+        show!($word, VIEWER, $columns, |session| super::local_rows(session, $rows), $help)
     };
+}
+
+async fn local_rows(
+    session: &StatementContext,
+    rows: fn(&dyn AdminContext, &SessionControl) -> Vec<ResultRow>,
+) -> Result<Vec<ResultRow>, SqlError> {
+    Ok(rows(session.context.as_ref(), &session_control(session)?))
 }
 use local_show;

@@ -23,14 +23,13 @@ pub const SPEC: StatementSpec = StatementSpec {
     parse,
 };
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "PLAN"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW PLAN",
-    help: "lists the steps of the plan that have not begun, and what they wait for",
-    example: "SHOW PLAN",
-    parse: |_| Ok(Arc::new(ShowPlan)),
-};
+pub const SHOW: StatementSpec = show!(
+    "PLAN",
+    VIEWER,
+    SHOW_COLUMNS,
+    show_plan,
+    "lists the steps of the plan that have not begun, and what they wait for"
+);
 
 pub const WAIT: StatementSpec = StatementSpec {
     words: &["WAIT", "REBALANCE"],
@@ -172,25 +171,15 @@ fn waits_for(progress: StepProgress) -> String {
     }
 }
 
-#[derive(Debug)]
-struct ShowPlan;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowPlan {
-    fn columns(&self) -> &'static [Column] {
-        SHOW_COLUMNS
+async fn show_plan(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let layout = session.layout(&map).await;
+    let progress = layout.plan_progress();
+    let mut rows = rows(&map, &map.fleet.plan, layout.describe(&map.fleet.plan));
+    for (row, (_, progress)) in rows.iter_mut().zip(progress) {
+        row.push(waits_for(progress).into());
     }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let layout = session.layout(&map).await;
-        let progress = layout.plan_progress();
-        let mut rows = rows(&map, &map.fleet.plan, layout.describe(&map.fleet.plan));
-        for (row, (_, progress)) in rows.iter_mut().zip(progress) {
-            row.push(waits_for(progress).into());
-        }
-        Ok(StatementResult::Rows { tag: "SHOW", columns: SHOW_COLUMNS, rows })
-    }
+    Ok(rows)
 }
 
 #[derive(Debug)]

@@ -1,21 +1,18 @@
 //! `SHOW BALANCE`: each node's load beside its even share.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, StatementResult, float, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, float, int, text};
+use crate::statement::StatementContext;
 use quorate_fleet::{Measure, NodeBalance};
 use quorate_model::SqlError;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "BALANCE"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW BALANCE",
-    help: "lists each node's load beside its even share; switchovers and moves under way count as done",
-    example: "SHOW BALANCE",
-    parse: |_| Ok(Arc::new(ShowBalance)),
-};
+pub const SPEC: StatementSpec = show!(
+    "BALANCE",
+    VIEWER,
+    COLUMNS,
+    show_balance,
+    "lists each node's load beside its even share; switchovers and moves under way count as done"
+);
 
 const COLUMNS: &[Column] = &[
     text("node", "The node's name."),
@@ -40,37 +37,26 @@ const COLUMNS: &[Column] = &[
     int("disk_percent", "How full that disk is. NULL without a report."),
 ];
 
-#[derive(Debug)]
-struct ShowBalance;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowBalance {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let row = |node: NodeBalance| -> ResultRow {
-            let load = |measure: Measure| node.loads[measure as usize];
-            let share = |measure: Measure| node.shares.map(|shares| shares[measure as usize]);
-            let count = |share: f64| (share * 10.0).round() / 10.0;
-            let cores = |millicores: f64| (millicores / 10.0).round() / 100.0;
-            vec![
-                map.name_of(node.node).into(),
-                node.state.as_str().into(),
-                load(Measure::Primaries).into(),
-                share(Measure::Primaries).map(count).into(),
-                load(Measure::Copies).into(),
-                share(Measure::Copies).map(count).into(),
-                cores(load(Measure::Cpu) as f64).into(),
-                share(Measure::Cpu).map(cores).into(),
-                (load(Measure::Data) / 1_000_000).into(),
-                share(Measure::Data).map(|bytes| bytes as u64 / 1_000_000).into(),
-                node.disk_percent.into(),
-            ]
-        };
-        let rows = session.layout(&map).await.balance().into_iter().map(row).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_balance(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let row = |node: NodeBalance| -> ResultRow {
+        let load = |measure: Measure| node.loads[measure as usize];
+        let share = |measure: Measure| node.shares.map(|shares| shares[measure as usize]);
+        let count = |share: f64| (share * 10.0).round() / 10.0;
+        let cores = |millicores: f64| (millicores / 10.0).round() / 100.0;
+        vec![
+            map.name_of(node.node).into(),
+            node.state.as_str().into(),
+            load(Measure::Primaries).into(),
+            share(Measure::Primaries).map(count).into(),
+            load(Measure::Copies).into(),
+            share(Measure::Copies).map(count).into(),
+            cores(load(Measure::Cpu) as f64).into(),
+            share(Measure::Cpu).map(cores).into(),
+            (load(Measure::Data) / 1_000_000).into(),
+            share(Measure::Data).map(|bytes| bytes as u64 / 1_000_000).into(),
+            node.disk_percent.into(),
+        ]
+    };
+    Ok(session.layout(&map).await.balance().into_iter().map(row).collect())
 }

@@ -1,21 +1,18 @@
 //! `SHOW CLUSTER`: the cluster's settings, and how far they are applied.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId, SqlError};
 use quorate_reconfig_agent::decide::rollout::{CapacityReports, RolloutStep, next_step};
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "CLUSTER"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW CLUSTER",
-    help: "lists the PostgreSQL settings that all instances share, and the progress of changes",
-    example: "SHOW CLUSTER",
-    parse: |_| Ok(Arc::new(ShowCluster)),
-};
+pub const SPEC: StatementSpec = show!(
+    "CLUSTER",
+    VIEWER,
+    COLUMNS,
+    show_cluster,
+    "lists the PostgreSQL settings that all instances share, and the progress of changes"
+);
 
 const COLUMNS: &[Column] = &[
     text("setting", "The setting's name."),
@@ -26,21 +23,10 @@ const COLUMNS: &[Column] = &[
     text("detail", "What the change is doing or waiting for, or why it failed."),
 ];
 
-#[derive(Debug)]
-struct ShowCluster;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowCluster {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let reports = session.context.capacities().await;
-        let rows = ClusterSetting::ALL.map(|setting| row(&map, &reports, setting)).into();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_cluster(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let reports = session.context.capacities().await;
+    Ok(ClusterSetting::ALL.map(|setting| row(&map, &reports, setting)).into())
 }
 
 fn row(map: &PartitionMap, reports: &CapacityReports, setting: ClusterSetting) -> ResultRow {

@@ -1,24 +1,16 @@
 //! `SHOW DATABASES`: state and options of each database.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, ResultValue, boolean, int, text};
+use crate::statement::StatementContext;
 use quorate_fleet::Layout;
 use quorate_model::{
     Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, SqlError, postgres,
 };
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "DATABASES"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW DATABASES",
-    help: "lists the databases with their state and options",
-    example: "SHOW DATABASES",
-    parse: |_| Ok(Arc::new(ShowDatabases)),
-};
+pub const SPEC: StatementSpec =
+    show!("DATABASES", VIEWER, COLUMNS, show_databases, "lists the databases with their state and options");
 
 const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
@@ -44,22 +36,11 @@ const COLUMNS: &[Column] = &[
     ),
 ];
 
-#[derive(Debug)]
-struct ShowDatabases;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowDatabases {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
-        let reports = reports.iter().map(|report| (report.replica, report)).collect();
-        let rows = map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_databases(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
+    let reports = reports.iter().map(|report| (report.replica, report)).collect();
+    Ok(map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect())
 }
 
 /// The primary, or the designated one during creation. `None` during an election.

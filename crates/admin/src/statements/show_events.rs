@@ -1,23 +1,20 @@
 //! `SHOW EVENTS`: recent reconfigurations with their reasons and timings, and recent orders.
 
 use super::StatementSpec;
-use crate::permission::Permission;
 use crate::result::ResultValue::Null;
-use crate::result::{Column, ResultRow, StatementResult, float, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, float, int, text};
+use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_model::access::{AuditOutcome, AuditRecord};
 use quorate_model::{Event, PartitionMap, SqlError, StepTime};
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "EVENTS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW EVENTS",
-    help: "lists recent reconfigurations with their reasons and the duration of each step, throttling, and the orders of operators",
-    example: "SHOW EVENTS",
-    parse: |_| Ok(Arc::new(ShowEvents)),
-};
+pub const SPEC: StatementSpec = show!(
+    "EVENTS",
+    VIEWER,
+    COLUMNS,
+    show_events,
+    "lists recent reconfigurations with their reasons and the duration of each step, throttling, and the orders of operators"
+);
 
 const COLUMNS: &[Column] = &[
     int("id", "An increasing number."),
@@ -43,24 +40,13 @@ const COLUMNS: &[Column] = &[
     ),
 ];
 
-#[derive(Debug)]
-struct ShowEvents;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowEvents {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let events = map.events.iter().map(|event| (event.id, row(&map, event)));
-        let orders = map.access.orders.iter().map(|order| (order.id, order_row(&map, order)));
-        let mut rows = Vec::from_iter(events.chain(orders));
-        rows.sort_by_key(|(id, _)| *id);
-        let rows = rows.into_iter().map(|(_, row)| row).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_events(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let events = map.events.iter().map(|event| (event.id, row(&map, event)));
+    let orders = map.access.orders.iter().map(|order| (order.id, order_row(&map, order)));
+    let mut rows = Vec::from_iter(events.chain(orders));
+    rows.sort_by_key(|(id, _)| *id);
+    Ok(rows.into_iter().map(|(_, row)| row).collect())
 }
 
 fn row(map: &PartitionMap, event: &Event) -> ResultRow {

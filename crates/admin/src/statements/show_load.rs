@@ -16,14 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub const LOAD: StatementSpec = StatementSpec {
-    words: &["SHOW", "LOAD"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW LOAD",
-    help: "lists how much of each machine's processors, memory and disk is in use",
-    example: "SHOW LOAD",
-    parse: |_| Ok(Arc::new(ShowLoad)),
-};
+pub const LOAD: StatementSpec = show!(
+    "LOAD",
+    VIEWER,
+    LOAD_COLUMNS,
+    show_load,
+    "lists how much of each machine's processors, memory and disk is in use"
+);
 
 pub const ACTIVITY: StatementSpec = StatementSpec {
     words: &["SHOW", "ACTIVITY"],
@@ -68,47 +67,30 @@ const ACTIVITY_COLUMNS: &[Column] = &[
 const WATCHED_FOR: Duration = Duration::from_secs(1);
 const MAX_ROWS: usize = 1_000;
 
-#[derive(Debug)]
-struct ShowLoad;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowLoad {
-    fn columns(&self) -> &'static [Column] {
-        LOAD_COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let read = |answer| if let Inspected::Vitals(vitals) = answer { Some(vitals) } else { None };
-        let vitals = inspect_all(session.context.as_ref(), Inspection::Vitals, read).await;
-        let (map, ring) = (session.context.map(), session.context.ring());
-        let used =
-            |room: Room| room.and_then(|(free, total)| (100 * total.saturating_sub(free)).checked_div(total));
-        let row = |node: &NodeRecord| {
-            let (vitals, (primaries, secondaries)) = (vitals.get(&node.id), replica_counts(&map, node.id));
-            let reserved =
-                map.node_fact(node.id, quorate_fleet::RESERVED_DISK_FACT).and_then(|text| text.parse().ok());
-            let usable = |(free, total): (u64, u64)| (free, total.saturating_sub(reserved.unwrap_or(0)));
-            vec![
-                node.name.as_str().into(),
-                ring.iter()
-                    .find(|row| row.node == node.id)
-                    .map_or("unknown", |row| row.state.as_str())
-                    .into(),
-                node.fault_domain.as_str().into(),
-                primaries.into(),
-                secondaries.into(),
-                vitals.and_then(|vitals| vitals.cpu_percent).into(),
-                vitals.and_then(|vitals| used(vitals.memory)).into(),
-                vitals.and_then(|vitals| used(vitals.disk.map(usable))).into(),
-                vitals.map(|vitals| vitals.uptime_s).into(),
-            ]
-        };
-        Ok(StatementResult::Rows {
-            tag: "SHOW",
-            columns: LOAD_COLUMNS,
-            rows: map.nodes.values().map(row).collect(),
-        })
-    }
+async fn show_load(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let read = |answer| if let Inspected::Vitals(vitals) = answer { Some(vitals) } else { None };
+    let vitals = inspect_all(session.context.as_ref(), Inspection::Vitals, read).await;
+    let (map, ring) = (session.context.map(), session.context.ring());
+    let used =
+        |room: Room| room.and_then(|(free, total)| (100 * total.saturating_sub(free)).checked_div(total));
+    let row = |node: &NodeRecord| {
+        let (vitals, (primaries, secondaries)) = (vitals.get(&node.id), replica_counts(&map, node.id));
+        let reserved =
+            map.node_fact(node.id, quorate_fleet::RESERVED_DISK_FACT).and_then(|text| text.parse().ok());
+        let usable = |(free, total): (u64, u64)| (free, total.saturating_sub(reserved.unwrap_or(0)));
+        vec![
+            node.name.as_str().into(),
+            ring.iter().find(|row| row.node == node.id).map_or("unknown", |row| row.state.as_str()).into(),
+            node.fault_domain.as_str().into(),
+            primaries.into(),
+            secondaries.into(),
+            vitals.and_then(|vitals| vitals.cpu_percent).into(),
+            vitals.and_then(|vitals| used(vitals.memory)).into(),
+            vitals.and_then(|vitals| used(vitals.disk.map(usable))).into(),
+            vitals.map(|vitals| vitals.uptime_s).into(),
+        ]
+    };
+    Ok(map.nodes.values().map(row).collect())
 }
 
 #[derive(Debug)]

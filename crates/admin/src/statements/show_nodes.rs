@@ -4,26 +4,23 @@ use super::StatementSpec;
 use crate::context::RingRow;
 use crate::fleet;
 use crate::isolation;
-use crate::permission::Permission;
 use crate::removal::progress;
-use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use quorate_fleet::Layout;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
 use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, SqlError, Unit, postgres};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "NODES"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW NODES",
-    help: "lists the nodes with their state, replica counts and disk problems",
-    example: "SHOW NODES",
-    parse: |_| Ok(Arc::new(ShowNodes)),
-};
+pub const SPEC: StatementSpec = show!(
+    "NODES",
+    VIEWER,
+    COLUMNS,
+    show_nodes,
+    "lists the nodes with their state, replica counts and disk problems"
+);
 
 const COLUMNS: &[Column] = &[
     text("node", "The node's name."),
@@ -65,27 +62,15 @@ const COLUMNS: &[Column] = &[
     ),
 ];
 
-#[derive(Debug)]
-struct ShowNodes;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowNodes {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let context = &session.context;
-        let layout = async {
-            let is_needed = !(map.roster.leaving.is_empty() && map.fleet.drains.is_empty());
-            if is_needed { Some(session.layout(&map).await) } else { None }
-        };
-        let (disks, layout, throttles) = tokio::join!(context.disks(), layout, context.throttles(false));
-        let rows =
-            rows(&map, &context.ring(), &disks, layout.as_ref(), &throttles, |node| context.raft_role(node));
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_nodes(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let context = &session.context;
+    let layout = async {
+        let is_needed = !(map.roster.leaving.is_empty() && map.fleet.drains.is_empty());
+        if is_needed { Some(session.layout(&map).await) } else { None }
+    };
+    let (disks, layout, throttles) = tokio::join!(context.disks(), layout, context.throttles(false));
+    Ok(rows(&map, &context.ring(), &disks, layout.as_ref(), &throttles, |node| context.raft_role(node)))
 }
 
 fn rows(

@@ -1,21 +1,18 @@
 //! `SHOW OPERATIONS`: running and recent operations.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_model::{Operation, PartitionMap, SqlError};
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "OPERATIONS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW OPERATIONS",
-    help: "lists running and recent operations with their current step",
-    example: "SHOW OPERATIONS",
-    parse: |_| Ok(Arc::new(ShowOperations)),
-};
+pub const SPEC: StatementSpec = show!(
+    "OPERATIONS",
+    VIEWER,
+    COLUMNS,
+    show_operations,
+    "lists running and recent operations with their current step"
+);
 
 const COLUMNS: &[Column] = &[
     text("operation", "The operation's id, such as op7."),
@@ -34,20 +31,9 @@ const COLUMNS: &[Column] = &[
     text("key", "The idempotency key, or NULL."),
 ];
 
-#[derive(Debug)]
-struct ShowOperations;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowOperations {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let rows = map.operations.values().map(|o| row(&map, o)).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_operations(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    Ok(map.operations.values().map(|o| row(&map, o)).collect())
 }
 
 fn row(map: &PartitionMap, operation: &Operation) -> ResultRow {

@@ -2,21 +2,18 @@
 
 use super::StatementSpec;
 use crate::context::PoolView;
-use crate::permission::Permission;
-use crate::result::{Column, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use quorate_model::SqlError;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "POOLS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW POOLS",
-    help: "lists this node's connection pools, for databases with pool_mode = transaction",
-    example: "SHOW POOLS",
-    parse: |_| Ok(Arc::new(ShowPools)),
-};
+pub const SPEC: StatementSpec = show!(
+    "POOLS",
+    VIEWER,
+    COLUMNS,
+    show_pools,
+    "lists this node's connection pools, for databases with pool_mode = transaction"
+);
 
 const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
@@ -30,36 +27,25 @@ const COLUMNS: &[Column] = &[
     text("pinned_by", "Their reasons, with counts."),
 ];
 
-#[derive(Debug)]
-struct ShowPools;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowPools {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        // Pools are local, so no read barrier is needed.
-        let map = session.context.map();
-        let row = |pool: PoolView| {
-            let database = map.databases.get(&pool.database);
-            let server = database.and_then(|d| map.servers.get(&d.server));
-            vec![
-                server.map(|s| s.name.as_str()).into(),
-                database.map(|d| d.name.as_str()).into(),
-                pool.size.into(),
-                pool.used.into(),
-                pool.idle.into(),
-                pool.waiting.into(),
-                pool.longest_ms.into(),
-                pool.pinned.len().into(),
-                reasons(&pool.pinned).into(),
-            ]
-        };
-        let rows = session.context.pools().into_iter().map(row).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_pools(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    // Pools are local, so no read barrier is needed.
+    let map = session.context.map();
+    let row = |pool: PoolView| {
+        let database = map.databases.get(&pool.database);
+        let server = database.and_then(|d| map.servers.get(&d.server));
+        vec![
+            server.map(|s| s.name.as_str()).into(),
+            database.map(|d| d.name.as_str()).into(),
+            pool.size.into(),
+            pool.used.into(),
+            pool.idle.into(),
+            pool.waiting.into(),
+            pool.longest_ms.into(),
+            pool.pinned.len().into(),
+            reasons(&pool.pinned).into(),
+        ]
+    };
+    Ok(session.context.pools().into_iter().map(row).collect())
 }
 
 /// Each reason once, with the number of clients that have it.

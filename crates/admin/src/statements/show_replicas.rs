@@ -2,20 +2,17 @@
 
 use super::StatementSpec;
 use super::show_databases::shown_primary;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "REPLICAS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW REPLICAS",
-    help: "lists every replica with its node, role, state, WAL position and process",
-    example: "SHOW REPLICAS",
-    parse: |_| Ok(Arc::new(ShowReplicas)),
-};
+pub const SPEC: StatementSpec = show!(
+    "REPLICAS",
+    VIEWER,
+    COLUMNS,
+    show_replicas,
+    "lists every replica with its node, role, state, WAL position and process"
+);
 
 const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
@@ -37,26 +34,15 @@ const COLUMNS: &[Column] = &[
     text("reason", "Why it is not running normally, or NULL."),
 ];
 
-#[derive(Debug)]
-struct ShowReplicas;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowReplicas {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let reports = session.context.reports().await;
-        let rows = map
-            .databases
-            .values()
-            .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
-            .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
-            .collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let reports = session.context.reports().await;
+    Ok(map
+        .databases
+        .values()
+        .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
+        .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
+        .collect())
 }
 
 fn role(database: &Database, replica: ReplicaId) -> &'static str {

@@ -1,21 +1,18 @@
 //! `SHOW SERVERS`: the tenants.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use quorate_model::SqlError;
 use quorate_proxy::certificate::ClientAuthorities;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "SERVERS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW SERVERS",
-    help: "lists the logical servers (tenants) with their logins and access rules",
-    example: "SHOW SERVERS",
-    parse: |_| Ok(Arc::new(ShowServers)),
-};
+pub const SPEC: StatementSpec = show!(
+    "SERVERS",
+    VIEWER,
+    COLUMNS,
+    show_servers,
+    "lists the logical servers (tenants) with their logins and access rules"
+);
 
 const COLUMNS: &[Column] = &[
     text("server", "The logical server's name."),
@@ -28,35 +25,25 @@ const COLUMNS: &[Column] = &[
     int("max_databases", "Up to how many databases its admin login may create more."),
 ];
 
-#[derive(Debug)]
-struct ShowServers;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowServers {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let rows = map
-            .servers
-            .values()
-            .map(|s| {
-                let databases = map.databases.values().filter(|d| d.server == s.id).count();
-                let authorities = ClientAuthorities::parse(&s.client_ca).map(|a| a.names().join(", "));
-                vec![
-                    s.name.as_str().into(),
-                    s.admin.as_str().into(),
-                    databases.into(),
-                    s.allow.to_string().into(),
-                    s.client_auth.name().into(),
-                    authorities.unwrap_or_default().into(),
-                    map.tls_rule(None, Some(s.id)).name().into(),
-                    (map.tenants.max_databases_of(s.id) as usize).into(),
-                ]
-            })
-            .collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+async fn show_servers(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let rows = map
+        .servers
+        .values()
+        .map(|s| {
+            let databases = map.databases.values().filter(|d| d.server == s.id).count();
+            let authorities = ClientAuthorities::parse(&s.client_ca).map(|a| a.names().join(", "));
+            vec![
+                s.name.as_str().into(),
+                s.admin.as_str().into(),
+                databases.into(),
+                s.allow.to_string().into(),
+                s.client_auth.name().into(),
+                authorities.unwrap_or_default().into(),
+                map.tls_rule(None, Some(s.id)).name().into(),
+                (map.tenants.max_databases_of(s.id) as usize).into(),
+            ]
+        })
+        .collect();
+    Ok(rows)
 }

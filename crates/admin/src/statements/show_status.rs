@@ -4,25 +4,22 @@ use super::StatementSpec;
 use super::show_databases::shown_primary;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
-use crate::permission::Permission;
 use crate::problems::{ClusterSurvey, Complaint, Severity};
 use crate::result::ResultValue::Null;
-use crate::result::{Column, ResultRow, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, text};
+use crate::statement::StatementContext;
 use quorate_fleet::Layout;
 use quorate_model::{PartitionMap, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "STATUS"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW STATUS",
-    help: "sums the cluster up, and lists only the nodes and databases that have a problem, the worst first",
-    example: "SHOW STATUS",
-    parse: |_| Ok(Arc::new(ShowStatus)),
-};
+pub const SPEC: StatementSpec = show!(
+    "STATUS",
+    VIEWER,
+    COLUMNS,
+    show_status,
+    "sums the cluster up, and lists only the nodes and databases that have a problem, the worst first"
+);
 
 const COLUMNS: &[Column] = &[
     text("subject", "cluster for the first row, then node or database."),
@@ -34,64 +31,48 @@ const COLUMNS: &[Column] = &[
     text("detail", "The cluster's size, what is wrong with a node, or what a database waits for."),
 ];
 
-#[derive(Debug)]
-struct ShowStatus;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowStatus {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let context = session.context.as_ref();
-        // The first row says what other statements say in a warning.
-        let has_majority = session.catch_up().await;
-        let map = context.map();
-        let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
-        let ((observations, reports, disks, throttles), pauses) =
-            tokio::join!(survey(context, &map), inspect_all(context, Inspection::Pauses, paused));
-        let (layout, ring) = (Layout::of(&map, &observations), context.ring());
-        let reports = reports.into_values().flatten().map(|report| (report.replica, report)).collect();
-        let survey = ClusterSurvey {
-            map: &map,
-            layout: &layout,
-            ring: &ring,
-            reports: &reports,
-            disks: &disks,
-            throttles: &throttles,
-            pauses: &pauses,
-            has_majority,
-            replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
-        };
-        let mut found = complaints(&survey);
-        found.sort_by_key(|(severity, _)| Reverse(*severity));
-        let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
-        let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
-            _ if !has_majority => {
-                let why = context
-                    .reachability()
-                    .await
-                    .shortfall()
-                    .unwrap_or_else(|| "waiting for a leader".to_owned());
-                let stale = format!("{why}. This is what {} knew last", context.config().name);
-                ("critical", "no majority", stale)
+async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let context = session.context.as_ref();
+    // The first row says what other statements say in a warning.
+    let has_majority = session.catch_up().await;
+    let map = context.map();
+    let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
+    let ((observations, reports, disks, throttles), pauses) =
+        tokio::join!(survey(context, &map), inspect_all(context, Inspection::Pauses, paused));
+    let (layout, ring) = (Layout::of(&map, &observations), context.ring());
+    let reports = reports.into_values().flatten().map(|report| (report.replica, report)).collect();
+    let survey = ClusterSurvey {
+        map: &map,
+        layout: &layout,
+        ring: &ring,
+        reports: &reports,
+        disks: &disks,
+        throttles: &throttles,
+        pauses: &pauses,
+        has_majority,
+        replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
+    };
+    let mut found = complaints(&survey);
+    found.sort_by_key(|(severity, _)| Reverse(*severity));
+    let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
+    let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
+        _ if !has_majority => {
+            let why =
+                context.reachability().await.shortfall().unwrap_or_else(|| "waiting for a leader".to_owned());
+            let stale = format!("{why}. This is what {} knew last", context.config().name);
+            ("critical", "no majority", stale)
+        }
+        worst => {
+            let size = size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
+            match worst {
+                None | Some(Severity::Note) => ("ok", "healthy", size),
+                Some(worst) => (worst.name(), worst.name(), size),
             }
-            worst => {
-                let size =
-                    size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
-                match worst {
-                    None | Some(Severity::Note) => ("ok", "healthy", size),
-                    Some(worst) => (worst.name(), worst.name(), size),
-                }
-            }
-        };
-        let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
-        let first =
-            vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
-        let rows = [first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+        }
+    };
+    let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
+    let first = vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
+    Ok([first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect())
 }
 
 fn size(map: &PartitionMap) -> String {

@@ -1,24 +1,21 @@
 //! `SHOW THROTTLE`: what each limited database uses, and who is throttled why.
 
 use super::StatementSpec;
-use crate::permission::Permission;
-use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, int, text};
+use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::{Database, NodeId, PartitionMap, SqlError, Term};
 use quorate_throttle::{Resource, Verdict};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-pub const SPEC: StatementSpec = StatementSpec {
-    words: &["SHOW", "THROTTLE"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW THROTTLE",
-    help: "lists each resource that a database's objective limits or that it was throttled for",
-    example: "SHOW THROTTLE",
-    parse: |_| Ok(Arc::new(ShowThrottle)),
-};
+pub const SPEC: StatementSpec = show!(
+    "THROTTLE",
+    VIEWER,
+    COLUMNS,
+    show_throttle,
+    "lists each resource that a database's objective limits or that it was throttled for"
+);
 
 const COLUMNS: &[Column] = &[
     text("tenant", "The database, as server.database."),
@@ -40,28 +37,17 @@ const COLUMNS: &[Column] = &[
     text("incident", "The id that its clients see."),
 ];
 
-#[derive(Debug)]
-struct ShowThrottle;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowThrottle {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
+async fn show_throttle(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.fresh_map().await;
+    let reports = session.context.throttles(true).await;
+    let silent = map.nodes.values().filter(|node| !reports.contains_key(&node.id));
+    let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
+    if !silent.is_empty() {
+        session
+            .warn(format!("{} did not answer, so what is measured there is missing", silent.join(", ")))
+            .await;
     }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.fresh_map().await;
-        let reports = session.context.throttles(true).await;
-        let silent = map.nodes.values().filter(|node| !reports.contains_key(&node.id));
-        let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
-        if !silent.is_empty() {
-            session
-                .warn(format!("{} did not answer, so what is measured there is missing", silent.join(", ")))
-                .await;
-        }
-        let rows = map.databases.values().flat_map(|database| rows(&map, database, &reports)).collect();
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
-    }
+    Ok(map.databases.values().flat_map(|database| rows(&map, database, &reports)).collect())
 }
 
 fn rows(

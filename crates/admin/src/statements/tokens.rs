@@ -3,7 +3,7 @@
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, int, text};
+use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, parse_validity};
@@ -21,14 +21,13 @@ pub const CREATE: StatementSpec = StatementSpec {
     parse: parse_create,
 };
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "TOKENS"],
-    permission: Permission::ADMIN,
-    syntax: "SHOW TOKENS",
-    help: "lists the join tokens that have not expired, without their secrets",
-    example: "SHOW TOKENS",
-    parse: |_| Ok(Arc::new(ShowTokens)),
-};
+pub const SHOW: StatementSpec = show!(
+    "TOKENS",
+    ADMIN,
+    SHOW_COLUMNS,
+    show_tokens,
+    "lists the join tokens that have not expired, without their secrets"
+);
 
 pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "TOKEN"],
@@ -85,30 +84,14 @@ impl AdminStatement for CreateToken {
     }
 }
 
-#[derive(Debug)]
-struct ShowTokens;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowTokens {
-    fn columns(&self) -> &'static [Column] {
-        SHOW_COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, now_ms) = (session.fresh_map().await, session.context.now_ms());
-        let valid =
-            map.roster.tokens.iter().filter(|(_, token)| token.expires_ms.is_none_or(|end| end > now_ms));
-        let rows = valid.map(|(hash, token)| {
-            let expires = token.expires_ms.map(iso8601);
-            vec![
-                token_id(hash).into(),
-                expires.into(),
-                token.uses_left.into(),
-                token.created_by.as_str().into(),
-            ]
-        });
-        Ok(StatementResult::Rows { tag: "SHOW", columns: SHOW_COLUMNS, rows: rows.collect() })
-    }
+async fn show_tokens(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let (map, now_ms) = (session.fresh_map().await, session.context.now_ms());
+    let valid = map.roster.tokens.iter().filter(|(_, token)| token.expires_ms.is_none_or(|end| end > now_ms));
+    let rows = valid.map(|(hash, token)| {
+        let expires = token.expires_ms.map(iso8601);
+        vec![token_id(hash).into(), expires.into(), token.uses_left.into(), token.created_by.as_str().into()]
+    });
+    Ok(rows.collect())
 }
 
 #[derive(Debug)]

@@ -2,9 +2,8 @@
 
 use super::source;
 use crate::language::setting::{SettingChanges, shown};
-use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::result::{Column, ResultRow, text};
+use crate::statement::StatementContext;
 use crate::statements::StatementSpec;
 use quorate_archive::store::address::{StoreAddress, StoreKind};
 use quorate_backup::Backups;
@@ -12,17 +11,15 @@ use quorate_model::backups::settings::{ArchivePolicy, NONE};
 use quorate_model::settings::{ARCHIVE, SettingGroup};
 use quorate_model::{PartitionMap, SettingOwner, SqlError};
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
 use std::time::Duration;
 
-pub const SHOW: StatementSpec = StatementSpec {
-    words: &["SHOW", "ARCHIVE"],
-    permission: Permission::VIEWER,
-    syntax: "SHOW ARCHIVE",
-    help: "lists the settings of backups: the cluster's, and those that a server or a database has for itself",
-    example: "SHOW ARCHIVE",
-    parse: |_| Ok(Arc::new(ShowArchive)),
-};
+pub const SHOW: StatementSpec = show!(
+    "ARCHIVE",
+    VIEWER,
+    COLUMNS,
+    show_archive,
+    "lists the settings of backups: the cluster's, and those that a server or a database has for itself"
+);
 
 const COLUMNS: &[Column] = &[
     text("server", "NULL for the cluster."),
@@ -124,38 +121,28 @@ pub async fn tell_consequences(
     }
 }
 
-#[derive(Debug)]
-struct ShowArchive;
-
-#[async_trait::async_trait]
-impl AdminStatement for ShowArchive {
-    fn columns(&self) -> &'static [Column] {
-        COLUMNS
-    }
-
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, mut rows) = (session.fresh_map().await, Vec::new());
-        let servers = map.servers.values().map(|server| (SettingOwner::Server(server), Some(server), None));
-        let databases = map
-            .databases
-            .values()
-            .map(|d| (SettingOwner::Database(d), map.servers.get(&d.server), Some(&d.name)));
-        for (owner, server, database) in
-            [(SettingOwner::Cluster, None, None)].into_iter().chain(servers).chain(databases)
-        {
-            for setting in SettingGroup::Backups.settings() {
-                let default = server.is_none().then(|| setting.default.to_owned());
-                let Some(value) = map.own_setting(owner, setting).or(default) else { continue };
-                let (server, database) =
-                    (server.map(|server| server.name.as_str()), database.map(String::as_str));
-                rows.push(vec![
-                    server.into(),
-                    database.into(),
-                    setting.name.into(),
-                    shown(setting, &value).into(),
-                ]);
-            }
+async fn show_archive(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let (map, mut rows) = (session.fresh_map().await, Vec::new());
+    let servers = map.servers.values().map(|server| (SettingOwner::Server(server), Some(server), None));
+    let databases = map
+        .databases
+        .values()
+        .map(|d| (SettingOwner::Database(d), map.servers.get(&d.server), Some(&d.name)));
+    for (owner, server, database) in
+        [(SettingOwner::Cluster, None, None)].into_iter().chain(servers).chain(databases)
+    {
+        for setting in SettingGroup::Backups.settings() {
+            let default = server.is_none().then(|| setting.default.to_owned());
+            let Some(value) = map.own_setting(owner, setting).or(default) else { continue };
+            let (server, database) =
+                (server.map(|server| server.name.as_str()), database.map(String::as_str));
+            rows.push(vec![
+                server.into(),
+                database.into(),
+                setting.name.into(),
+                shown(setting, &value).into(),
+            ]);
         }
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
+    Ok(rows)
 }
