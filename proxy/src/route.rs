@@ -114,7 +114,7 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         None => {
             // Tenants choose the names of their roles and databases, which must not divert another's clients.
             let rank = |database: &&Database| {
-                let by_operator = map.database_fact(database.id, BY_TENANT).is_none();
+                let by_operator = !map.has_flag(database.id, &BY_TENANT);
                 let knows = map.server_knows(database.server, user);
                 (is_admin(database.server) || by_operator && knows, by_operator, knows)
             };
@@ -273,7 +273,7 @@ mod tests {
         let mut map = map();
         let create = |map: &mut PartitionMap, name: &str| {
             let (server, name, placement) = ("beta".into(), name.into(), vec![NodeId(1), NodeId(2)]);
-            let facts = [(BY_TENANT.to_owned(), "yes".to_owned())].into();
+            let facts = [BY_TENANT.entry(true)].into();
             let create = quorate_model::TenantCommand::Create { server, name, placement, now_ms: 0, facts };
             map.apply(Command::Tenant(create)).unwrap();
         };

@@ -47,7 +47,7 @@ impl DatabaseDescription {
             name: database.name.clone(),
             options: database.options,
             facts: facts_that(&|name| {
-                name.starts_with("postgres.") || name.starts_with(OPTION_PREFIX) || name == BY_TENANT
+                name.starts_with("postgres.") || name.starts_with(OPTION_PREFIX) || name == BY_TENANT.0
             }),
             settings: facts_that(&|name| name.starts_with(FACT_PREFIX) || is_setting(name)),
         })

@@ -1,9 +1,10 @@
 //! The thresholds and budgets of placement, read once for the many decisions of a [`crate::Layout`].
 
+use quorate_model::facts::FactKey;
 use quorate_model::{PartitionMap, SettingOwner, settings};
 
 /// A fact of a node: the bytes of its replicas' disk that the file system keeps for itself.
-pub const RESERVED_DISK_FACT: &str = "machine.disk_reserved_bytes";
+pub const RESERVED_DISK_FACT: FactKey<u64> = FactKey::new("machine.disk_reserved_bytes");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FleetSettings {

@@ -50,7 +50,7 @@ pub fn facts(config: &ThrottleConfig, replicas_dir: &Path) -> Facts {
             replicas_dir.ancestors().find_map(|there| DiskSpace::reserved_bytes(there).ok()),
         ),
     ];
-    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_string()))).collect()
+    all.into_iter().filter_map(|(key, value)| Some(key.entry(value?))).collect()
 }
 
 /// Available and total bytes.

@@ -1,10 +1,56 @@
-//! Named values that the map holds for the cluster, for each node and for each database. Since 0.3.
+//! Named values that the map holds for the cluster, for each node and for each database.
 //!
 //! They are text, so a later release adds a name without a new storage format. Readers ignore unknown names.
 
+use crate::DatabaseId;
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 
 pub type Facts = BTreeMap<String, String>;
 
 /// The limit for all names and values of one node, of one database or of the cluster.
 pub const MAX_FACTS_BYTES: usize = 16 * 1024;
+
+/// The name of a fact, with the type of its value.
+pub struct FactKey<T>(pub &'static str, PhantomData<T>);
+
+/// A value's stored text.
+pub trait FactValue: Sized {
+    fn read(text: &str) -> Option<Self>;
+    fn text(self) -> String;
+}
+
+impl<T: FactValue> FactKey<T> {
+    pub const fn new(name: &'static str) -> FactKey<T> {
+        FactKey(name, PhantomData)
+    }
+
+    pub fn of(&self, facts: Option<&Facts>) -> Option<T> {
+        T::read(facts?.get(self.0)?)
+    }
+
+    pub fn entry(&self, value: T) -> (String, String) {
+        (self.0.to_owned(), value.text())
+    }
+}
+
+macro_rules! fact_values {
+    ($($of:ty: $read:expr, $text:expr;)*) => {$(
+        impl FactValue for $of {
+            fn read(text: &str) -> Option<Self> {
+                $read(text)
+            }
+
+            fn text(self) -> String {
+                $text(self)
+            }
+        }
+    )*};
+}
+
+fact_values! {
+    // The empty text removes a fact.
+    bool: |_| Some(true), |is_set| if is_set { "yes" } else { "" }.to_owned();
+    u64: |text: &str| text.parse().ok(), |number: u64| number.to_string();
+    DatabaseId: |text| u64::read(text).map(DatabaseId), |id: DatabaseId| id.0.text();
+}

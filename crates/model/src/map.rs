@@ -4,6 +4,7 @@
 use crate::access::AccessState;
 use crate::availability::Availability;
 use crate::backups::BackupState;
+use crate::facts::{FactKey, FactValue};
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::tenants::TenantState;
 use crate::{
@@ -86,6 +87,18 @@ impl PartitionMap {
 
     pub fn database_fact(&self, database: DatabaseId, name: &str) -> Option<&str> {
         self.database_facts.get(&database)?.get(name).map(String::as_str)
+    }
+
+    pub fn node_value<T: FactValue>(&self, node: NodeId, key: &FactKey<T>) -> Option<T> {
+        key.of(self.node_facts.get(&node))
+    }
+
+    pub fn database_value<T: FactValue>(&self, database: DatabaseId, key: &FactKey<T>) -> Option<T> {
+        key.of(self.database_facts.get(&database))
+    }
+
+    pub fn has_flag(&self, database: DatabaseId, flag: &FactKey<bool>) -> bool {
+        self.database_value(database, flag).is_some()
     }
 
     /// The operation that was begun with this key.

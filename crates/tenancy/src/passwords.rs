@@ -66,8 +66,8 @@ async fn follow_in_turn(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId>
     follow(tenancy, id).await?;
     // From here on a change is for all databases. A whole sync would say so too, but may fail for long.
     let map = tenancy.map();
-    if [HAS_KNOWN_PASSWORD, IS_NEW].iter().all(|name| map.database_fact(id, name).is_none()) {
-        let facts = Facts::from([(HAS_KNOWN_PASSWORD.to_owned(), "yes".to_owned())]);
+    if !map.has_flag(id, &HAS_KNOWN_PASSWORD) && !map.has_flag(id, &IS_NEW) {
+        let facts = Facts::from([HAS_KNOWN_PASSWORD.entry(true)]);
         tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await.ok()?;
     }
     Some(id)

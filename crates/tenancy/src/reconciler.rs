@@ -43,7 +43,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
         schedules.retain(|id, schedule| here.contains_key(id) || schedule.is_running);
         tenancy.syncs.lock().retain(|id, state| here.contains_key(id) || Arc::strong_count(state) > 1);
         for (&id, database) in &here {
-            let is_new = map.database_fact(id, IS_NEW).is_some();
+            let is_new = map.has_flag(id, &IS_NEW);
             let not_before = (!is_new).then(|| Instant::now() + AFTER_ELECTION);
             let schedule = schedules.entry(id).or_insert(Schedule { not_before, ..Schedule::default() });
             schedule.is_due |= database.name == SERVER_DATABASE && relisted.contains(&database.server);

@@ -49,8 +49,8 @@ pub async fn follow(
     }
 
     // A restore may end between a change and its sync. That change is old, and must not become the server's again.
-    let has_fact = |name| tenancy.map().database_fact(database.id, name).is_some();
-    let is_just_restored = has_fact(IS_NEW) && has_fact(RESTORED_FROM);
+    let is_just_restored = tenancy.map().has_flag(database.id, &IS_NEW)
+        && tenancy.map().database_fact(database.id, RESTORED_FROM).is_some();
     let changes_in =
         |held: &HeldRoles| if is_just_restored { Vec::new() } else { baseline.changes(held, mentioned) };
     let dropped = changes_in(&held).into_iter().filter(|change| change.fields.is_none());

@@ -170,7 +170,7 @@ impl StatementRun<'_> {
             let kept =
                 kept.filter(|(fact, _)| fact.starts_with("postgres.") || fact.starts_with(OPTION_PREFIX));
             facts.extend(kept.map(|(fact, value)| (fact.clone(), value.clone())));
-            facts.insert(TEMPLATE.to_owned(), source.0.to_string());
+            facts.extend([TEMPLATE.entry(source)]);
             template = Some(source);
         }
         let (map, full_name) =
@@ -189,10 +189,7 @@ impl StatementRun<'_> {
                 .detail(format!("They have {}.", Vec::from_iter(libraries).join("; ")))
                 .hint("Leave the locale out, or have the same libraries installed on all nodes."));
         }
-        first.extend(
-            [(NEEDS, needs.join(",")), (IS_NEW, "yes".into()), (BY_TENANT, "yes".into())]
-                .map(|(n, v)| (n.to_owned(), v)),
-        );
+        first.extend([(NEEDS.to_owned(), needs.join(",")), IS_NEW.entry(true), BY_TENANT.entry(true)]);
         first.extend(facts);
         tracing::info!(server, database = name, user = ?self.user, "a tenant creates a database");
         let create = TenantCommand::Create {

@@ -72,8 +72,8 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     if let Some(refusal) = outcome.error.take() {
         state.refusal = Some((refusal, Instant::now()));
     }
-    let mut facts = Facts::from([(IS_NEW.to_owned(), String::new())]);
-    let is_new = map.database_fact(id, IS_NEW).is_some();
+    let mut facts = Facts::from([IS_NEW.entry(false)]);
+    let is_new = map.has_flag(id, &IS_NEW);
     if is_session || is_new || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
         let mut all = BTreeSet::from_iter(helper_functions::install(&inside.client, admin).await?);
@@ -95,17 +95,17 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     if session.was_cut_short() || !gate.vouches_for(&session).await {
         return Err(SqlError::unavailable("the primary has moved"));
     }
-    let has_looked_inside = facts.contains_key(NEEDS);
-    let was_read = !is_new && map.database_fact(id, HAS_KNOWN_PASSWORD).is_some();
+    let has_read_inside = facts.contains_key(NEEDS);
+    let was_read = !is_new && map.has_flag(id, &HAS_KNOWN_PASSWORD);
     let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
     if has_password || is_new {
-        facts.insert(HAS_KNOWN_PASSWORD.to_owned(), "yes".to_owned());
+        facts.extend([HAS_KNOWN_PASSWORD.entry(true)]);
     }
     facts.retain(|name, value| map.database_fact(id, name).unwrap_or_default() != value);
     if !facts.is_empty() {
         tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await?;
     }
-    if has_looked_inside {
+    if has_read_inside {
         state.inside_at = Some(Instant::now());
     }
     state.seen = Some((Signature::of(&map, database), Instant::now()));

@@ -218,7 +218,7 @@ async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecor
         return Err(error.hint("Retry after 10 seconds."));
     }
     let _turn = timeout_at(until, turns.acquire()).await.map_err(|_| follow.too_late())?;
-    let is_new = |map: &PartitionMap| map.database_fact(target.database, IS_NEW).is_some();
+    let is_new = |map: &PartitionMap| map.has_flag(target.database, &IS_NEW);
     if is_new(&shared.map.borrow()) {
         follow.primary().await?;
         let mut map = shared.map.clone();

@@ -160,9 +160,8 @@ impl Agent {
         let term = database.epoch.term();
         replica.make_promise(term).await?;
         self.request_cluster_capacity(replica);
-        let template = map.database_fact(database.id, TEMPLATE).map(|number| {
-            let source = number.parse().ok().and_then(|number| self.replica_of(DatabaseId(number)));
-            let source = source.filter(|source| source.state().leading.is_some());
+        let template = map.database_value(database.id, &TEMPLATE).map(|template| {
+            let source = self.replica_of(template).filter(|source| source.state().leading.is_some());
             source.map(|source| source.instance.sockets().to_owned())
         });
         if template == Some(None) {
@@ -185,7 +184,7 @@ impl Agent {
             uuid: uuid::Uuid::from_u128(database.id.0.into()),
             sync_names: database.current.sync_names(),
             options: map.creation_options(database.id),
-            is_public: map.database_fact(database.id, BY_TENANT).is_some(),
+            is_public: map.has_flag(database.id, &BY_TENANT),
             template: template.flatten(),
             restore,
         };

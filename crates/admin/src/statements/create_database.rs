@@ -58,7 +58,7 @@ impl AdminStatement for CreateDatabase {
         facts.extend(as_facts(&values));
         let (server, name) = (self.name.server.clone(), self.name.database.clone());
         let now_ms = session.context.now_ms();
-        facts.insert(IS_NEW.to_owned(), "yes".to_owned());
+        facts.extend([IS_NEW.entry(true)]);
         let command = match name == SERVER_DATABASE {
             true => Command::Tenant(TenantCommand::Create { server, name, placement, now_ms, facts }),
             false => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },

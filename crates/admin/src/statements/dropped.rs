@@ -171,7 +171,7 @@ impl AdminStatement for PurgeDatabase {
         }
         let successor = map.database_named(&name.server, &name.database).filter(|_| self.0.id.is_none());
         if !archives.is_empty()
-            && successor.is_some_and(|database| map.database_fact(database.id, REPLACED).is_some())
+            && successor.is_some_and(|database| map.database_value(database.id, &REPLACED).is_some())
         {
             let message = format!("these backups hold all times of {name} before it was restored in place");
             return Err(SqlError::wrong_state( message)

@@ -17,9 +17,8 @@ pub async fn wait_until_set_aside(session: &StatementContext, database: Database
 
 pub async fn wait_until_back(session: &StatementContext, database: DatabaseId, name: &str) {
     session.fresh_map().await;
-    let is_back = |map: &Arc<PartitionMap>| {
-        map.databases.contains_key(&database) && map.database_fact(database, IS_NEW).is_none()
-    };
+    let is_back =
+        |map: &Arc<PartitionMap>| map.databases.contains_key(&database) && !map.has_flag(database, &IS_NEW);
     if timeout(PATIENCE, session.context.map_watch().wait_for(is_back)).await.is_err() {
         session
             .warn(format!("{name} is back but not open yet; EXPLAIN FAILOVER {name} tells what it waits for"))

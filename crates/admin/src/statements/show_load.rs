@@ -75,8 +75,7 @@ async fn show_load(session: &StatementContext) -> Result<Vec<ResultRow>, SqlErro
         |room: Room| room.and_then(|(free, total)| (100 * total.saturating_sub(free)).checked_div(total));
     let row = |node: &NodeRecord| {
         let (vitals, (primaries, secondaries)) = (vitals.get(&node.id), replica_counts(&map, node.id));
-        let reserved =
-            map.node_fact(node.id, quorate_fleet::RESERVED_DISK_FACT).and_then(|text| text.parse().ok());
+        let reserved = map.node_value(node.id, &quorate_fleet::RESERVED_DISK_FACT);
         let usable = |(free, total): (u64, u64)| (free, total.saturating_sub(reserved.unwrap_or(0)));
         vec![
             node.name.as_str().into(),

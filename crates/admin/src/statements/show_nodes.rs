@@ -125,7 +125,7 @@ fn rows(
 /// `cpu 0.5 of 8, storage 52GB of 900GB`
 fn promises(map: &PartitionMap, node: NodeId, promised: Promised) -> Option<String> {
     let of = |unit: Unit, amount, fact| {
-        Some(format!("{} of {}", unit.show(amount), unit.show(map.node_fact(node, fact)?.parse().ok()?)))
+        Some(format!("{} of {}", unit.show(amount), unit.show(map.node_value(node, &fact)?)))
     };
     let (cpu, storage) = (
         of(Unit::Cores, promised.millicores, CORES_FACT)?,

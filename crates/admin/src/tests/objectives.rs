@@ -11,8 +11,7 @@ use tokio_postgres::Client;
 async fn cluster() -> (Port, Client) {
     let port = port().await;
     for record in port.cluster.map().nodes.values() {
-        let machine = [(CORES_FACT, "2000"), (DISK_FACT, "107374182400")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let machine = [CORES_FACT.entry(2_000), DISK_FACT.entry(100 << 30)];
         let facts =
             postgres::node_facts(&[(15, "glibc".to_owned())], &[15]).into_iter().chain(machine).collect();
         port.cluster.apply(Command::SetNodeFacts { node: record.id, facts }).unwrap();

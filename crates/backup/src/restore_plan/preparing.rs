@@ -58,7 +58,7 @@ pub fn prepare(
         about.is_of_cluster(map) && server.is_some_and(|server| server.id == about.server.id);
     let mut facts = about.facts.clone();
     if target.database != about.name {
-        facts.remove(BY_TENANT);
+        facts.remove(BY_TENANT.0);
     }
     // What takes a database's place keeps that one's settings, wherever its data is from.
     let owner = replaced.or(map.databases.get(&about.id).filter(|_| is_same_server));
@@ -74,9 +74,7 @@ pub fn prepare(
     let as_of = found.as_of.map_or_else(|| found.end.to_string(), shown);
     let origin =
         format!("{}.{} ({}) as of {as_of}", about.server.name, about.name, found.source.place.folder);
-    facts.extend(
-        [(IS_NEW, "yes".to_owned()), (RESTORED_FROM, origin)].map(|(name, value)| (name.to_owned(), value)),
-    );
+    facts.extend([IS_NEW.entry(true), (RESTORED_FROM.to_owned(), origin)]);
     let placement = place(cluster, request, source, &mut facts, notices)?;
     let only_if_lost = request.goal == RestoreGoal::Recovery;
     let by = format!("operator {operator}, by a restore");

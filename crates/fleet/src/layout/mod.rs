@@ -308,7 +308,7 @@ fn node_entry(map: &PartitionMap, seen: &Observations, id: NodeId, domains: (usi
         Some(node) if node.is_impaired => NodeState::Impaired,
         Some(_) => NodeState::Open,
     };
-    let fact = |name| map.node_fact(id, name).and_then(|value| value.parse().ok()).unwrap_or(0);
+    let fact = |key| map.node_value(id, &key).unwrap_or(0);
     let node = seen.nodes.get(&id).copied().unwrap_or_default();
     // As `df` counts.
     let disk_bytes = node.total_bytes.saturating_sub(fact(RESERVED_DISK_FACT)).max(node.free_bytes);

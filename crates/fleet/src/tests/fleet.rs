@@ -42,8 +42,7 @@ impl TestFleet {
         let record =
             NodeRecord { fault_domain, update_domain, version: "0.6.0".into(), ..NodeRecord::sample(node) };
         self.apply(Command::RegisterNode(record));
-        let facts = [(CORES_FACT, 4_000), (DISK_FACT, disk)]
-            .map(|(name, value)| (name.to_owned(), value.to_string()));
+        let facts = [CORES_FACT.entry(4_000), DISK_FACT.entry(disk)];
         self.apply(Command::SetNodeFacts { node, facts: facts.into() });
         self.disks.insert(node, (disk, 0));
         node

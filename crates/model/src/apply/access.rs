@@ -48,7 +48,7 @@ impl PartitionMap {
                 if self.is_password_due(id) || self.known_verifier(database) != Some(&former.0) {
                     return Err(CommandError::WrongPhase("the password has changed meanwhile".to_owned()));
                 }
-                let is_for_all = self.is_new(id) || self.database_fact(id, HAS_KNOWN_PASSWORD).is_some();
+                let is_for_all = self.is_new(id) || self.has_flag(id, &HAS_KNOWN_PASSWORD);
                 self.change_password(database.server, verifier, is_for_all);
                 self.access.passwords.remove(&id);
             }
@@ -85,7 +85,7 @@ impl PartitionMap {
 
     /// The database may have lost the change of its password. The former one must not pass for a newer one.
     pub(super) fn distrust_password(&mut self, id: DatabaseId) {
-        if self.database_fact(id, HAS_KNOWN_PASSWORD).is_none() {
+        if !self.has_flag(id, &HAS_KNOWN_PASSWORD) {
             return;
         }
         let lost = || FormerPassword { verifier: Verifier(String::new()), is_due: true };
@@ -93,13 +93,13 @@ impl PartitionMap {
             && let Some(mut facts) = self.database_facts.get(&id).cloned()
         {
             // It has kept its own since release 0.6. Whatever it has now stays its own.
-            facts.remove(HAS_KNOWN_PASSWORD);
+            facts.remove(HAS_KNOWN_PASSWORD.0);
             self.database_facts.insert(id, facts);
         }
     }
 
     fn is_new(&self, database: DatabaseId) -> bool {
-        self.database_fact(database, IS_NEW).is_some()
+        self.has_flag(database, &IS_NEW)
     }
 
     fn record_order(&mut self, order: AuditRecord) {
@@ -156,7 +156,7 @@ mod tests {
                 map.apply(Command::Reconfigure { database, version, change }).unwrap();
             }
             let fact = if name == "c" { IS_NEW } else { HAS_KNOWN_PASSWORD };
-            map.database_facts.insert(database, [(fact.to_owned(), "yes".to_owned())].into());
+            map.database_facts.insert(database, [fact.entry(true)].into());
             database
         });
         (map, ids)

@@ -180,7 +180,7 @@ mod tests {
         let mut map = PartitionMap::default();
         for node in [1, 2, 3].map(NodeId) {
             map.apply(Command::RegisterNode(NodeRecord::sample(node))).unwrap();
-            let facts = facts(&[(CORES_FACT, "2000"), (DISK_FACT, "107374182400")]);
+            let facts = facts(&[(CORES_FACT.0, "2000"), (DISK_FACT.0, "107374182400")]);
             map.apply(Command::SetNodeFacts { node, facts }).unwrap();
         }
         map.apply(Command::CreateServer { name: "s".into(), admin: "u".into(), verifier: "v".into() })

@@ -95,7 +95,7 @@ impl PartitionMap {
         let name = self.vacate_name(former, replaced.by, now_ms)?;
         self.databases.insert(id, Database { name, ..self.database(id)?.clone() });
         self.running(operation)?.step = OperationStep::Replacing { former };
-        self.set_database_facts(id, [(REPLACED.to_owned(), former.0.to_string())].into())
+        self.set_database_facts(id, [REPLACED.entry(former)].into())
     }
 
     /// Drops a database with its data kept, and returns its name, which is free at once.
@@ -114,7 +114,7 @@ impl PartitionMap {
         by: String,
         now_ms: u64,
     ) -> Applied {
-        let former = self.database_fact(id, REPLACED).and_then(|number| number.parse().ok()).map(DatabaseId);
+        let former = self.database_value(id, &REPLACED);
         let former =
             former.ok_or_else(|| CommandError::WrongPhase("it has replaced no database".to_owned()))?;
         self.all_or_nothing(|map| {

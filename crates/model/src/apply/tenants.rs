@@ -45,10 +45,10 @@ impl PartitionMap {
                 self.databases.insert(database, renamed);
                 // A name of the tenant's choice must not draw the clients of another server's database.
                 let mut facts = self.database_facts.get(&database).cloned().unwrap_or_default();
-                if facts.insert(BY_TENANT.to_owned(), "yes".to_owned()).is_none() {
-                    facts.insert(OPERATORS_NAME.to_owned(), former);
+                if BY_TENANT.of(Some(&facts)).is_none() {
+                    facts.extend([BY_TENANT.entry(true), (OPERATORS_NAME.to_owned(), former)]);
                 } else if facts.get(OPERATORS_NAME) == Some(&name) {
-                    facts.remove(BY_TENANT);
+                    facts.remove(BY_TENANT.0);
                 }
                 self.database_facts.insert(database, facts);
             }
@@ -125,7 +125,7 @@ impl PartitionMap {
         let mut record = Database { name, version: kept.record.version + 1, ..kept.record.clone() };
         record.change(DatabaseChange::Elect { coordinator })?;
         self.databases.insert(id, record);
-        let is_new = (IS_NEW.to_owned(), "yes".to_owned());
+        let is_new = IS_NEW.entry(true);
         self.database_facts.insert(id, kept.facts.clone().into_iter().chain([is_new]).collect());
         self.availability.add_database(id, now_ms);
         // Its former password must not pass for a change.
@@ -197,9 +197,9 @@ mod tests {
         let mut map = cluster();
         let database = create(&mut map, "app").unwrap();
         map.apply_tenant(TenantCommand::Rename { database, name: "shop".into() }).unwrap();
-        assert!([BY_TENANT, "kept"].iter().all(|fact| map.database_fact(database, fact).is_some()));
+        assert!([BY_TENANT.0, "kept"].iter().all(|fact| map.database_fact(database, fact).is_some()));
         map.apply_tenant(TenantCommand::Rename { database, name: "app".into() }).unwrap();
-        assert_eq!(map.database_fact(database, BY_TENANT), None);
+        assert_eq!(map.database_value(database, &BY_TENANT), None);
     }
 
     #[test]

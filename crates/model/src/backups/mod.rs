@@ -2,6 +2,7 @@
 
 pub mod settings;
 
+use crate::facts::FactKey;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
     Database, DatabaseId, DatabaseOptions, Facts, Lsn, NodeId, ReplicaId, Server, ServerId, TlsRule,
@@ -30,7 +31,7 @@ pub const MAX_NOTED_GAPS: usize = 8;
 /// A database fact: what it was restored from, in words.
 pub const RESTORED_FROM: &str = "restore.from";
 /// A database fact: the number of the database whose place it has taken.
-pub const REPLACED: &str = "restore.replaced";
+pub const REPLACED: FactKey<DatabaseId> = FactKey::new("restore.replaced");
 
 /// Empty until all nodes run release 0.8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

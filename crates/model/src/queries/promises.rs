@@ -1,13 +1,14 @@
 //! What the map promises: the objective in force for each database, and their sums on each node beside what it has.
 
+use crate::facts::FactKey;
 use crate::objective::{FACT_PREFIX, TIER, built_in};
 use crate::{Database, Facts, NodeId, Objective, PartitionMap, Phase, ServerId, Term, Unit};
 use std::collections::BTreeMap;
 
 /// Facts of a node: thousandths of processors, and bytes of memory and of the replicas' disk.
-pub const CORES_FACT: &str = "machine.millicores";
-pub const MEMORY_FACT: &str = "machine.memory_bytes";
-pub const DISK_FACT: &str = "machine.disk_bytes";
+pub const CORES_FACT: FactKey<u64> = FactKey::new("machine.millicores");
+pub const MEMORY_FACT: FactKey<u64> = FactKey::new("machine.memory_bytes");
+pub const DISK_FACT: FactKey<u64> = FactKey::new("machine.disk_bytes");
 
 /// A secondary only replays, and is charged this part of its primary's processors.
 const SECONDARY_DIVISOR: u64 = 4;
@@ -104,7 +105,7 @@ impl PartitionMap {
             ),
         ];
         rules.into_iter().find_map(|(term, fact, percent, what, before, after)| {
-            let has: u64 = self.node_fact(node, fact)?.parse().ok()?;
+            let has = self.node_value(node, &fact)?;
             let most = (u128::from(has) * percent / 100) as u64;
             let show = |value| Unit::show(term.unit(), value);
             (after > before && after > most).then(|| {

@@ -82,19 +82,6 @@ pub enum Reads {
     Confirm,
 }
 
-impl Reads {
-    pub fn name(self) -> &'static str {
-        match self {
-            Reads::Lease => "lease",
-            Reads::Confirm => "confirm",
-        }
-    }
-
-    pub fn named(name: &str) -> Option<Reads> {
-        [Reads::Lease, Reads::Confirm].into_iter().find(|r| r.name() == name)
-    }
-}
-
 /// What ensures that an acknowledged commit is on a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Commits {
@@ -105,19 +92,6 @@ pub enum Commits {
     Strict,
 }
 
-impl Commits {
-    pub fn name(self) -> &'static str {
-        match self {
-            Commits::Guarded => "guarded",
-            Commits::Strict => "strict",
-        }
-    }
-
-    pub fn named(name: &str) -> Option<Commits> {
-        [Commits::Guarded, Commits::Strict].into_iter().find(|c| c.name() == name)
-    }
-}
-
 /// Whether the proxy asks the next primary for the outcome of a commit whose reply was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OutcomeTracking {
@@ -125,19 +99,6 @@ pub enum OutcomeTracking {
     #[default]
     Tracked,
     Untracked,
-}
-
-impl OutcomeTracking {
-    pub fn name(self) -> &'static str {
-        match self {
-            OutcomeTracking::Tracked => "tracked",
-            OutcomeTracking::Untracked => "untracked",
-        }
-    }
-
-    pub fn named(name: &str) -> Option<OutcomeTracking> {
-        [OutcomeTracking::Tracked, OutcomeTracking::Untracked].into_iter().find(|o| o.name() == name)
-    }
 }
 
 /// For how long a client has a server connection of its own.
@@ -151,17 +112,25 @@ pub enum PoolMode {
     Transaction,
 }
 
-impl PoolMode {
-    pub fn name(self) -> &'static str {
-        match self {
-            PoolMode::Session => "session",
-            PoolMode::Transaction => "transaction",
-        }
-    }
+macro_rules! names {
+    ($($option:ident: $($variant:ident $name:literal),*;)*) => {$(
+        impl $option {
+            pub fn name(self) -> &'static str {
+                match self { $($option::$variant => $name,)* }
+            }
 
-    pub fn named(name: &str) -> Option<PoolMode> {
-        [PoolMode::Session, PoolMode::Transaction].into_iter().find(|m| m.name() == name)
-    }
+            pub fn named(name: &str) -> Option<$option> {
+                [$($option::$variant),*].into_iter().find(|value| value.name() == name)
+            }
+        }
+    )*};
+}
+
+names! {
+    Reads: Lease "lease", Confirm "confirm";
+    Commits: Guarded "guarded", Strict "strict";
+    OutcomeTracking: Tracked "tracked", Untracked "untracked";
+    PoolMode: Session "session", Transaction "transaction";
 }
 
 /// One option, which an operator may change at any time.

@@ -5,6 +5,7 @@ pub mod objective;
 pub mod roles;
 pub mod server;
 
+use crate::facts::FactKey;
 use crate::roles::{RoleChange, ServerRoles};
 use crate::shared::CopyOnWrite;
 use crate::{Database, DatabaseId, Facts, NodeId, ReplicaId, ServerId};
@@ -26,14 +27,14 @@ pub const MAX_DROPPED_OF_SERVER: usize = 100;
 pub const MAX_DROPPED: usize = 10_000;
 
 /// A database fact: it has yet to get its server's roles.
-pub const IS_NEW: &str = "tenant.new";
+pub const IS_NEW: FactKey<bool> = FactKey::new("tenant.new");
 /// A database fact: its admin login's password has been read. What the first reading finds in a database of release 0.6
 /// was meant for that database alone, and the applications of the others do not know it.
-pub const HAS_KNOWN_PASSWORD: &str = "tenant.password_known";
+pub const HAS_KNOWN_PASSWORD: FactKey<bool> = FactKey::new("tenant.password_known");
 /// A database fact: the tenant has chosen its name. One that is created so is open to all roles, as in PostgreSQL.
-pub const BY_TENANT: &str = "tenant.created";
+pub const BY_TENANT: FactKey<bool> = FactKey::new("tenant.created");
 /// A database fact: the number of the database that it begins as a copy of.
-pub const TEMPLATE: &str = "tenant.template";
+pub const TEMPLATE: FactKey<DatabaseId> = FactKey::new("tenant.template");
 /// Begins the database facts that hold an option of `CREATE DATABASE`.
 pub const OPTION_PREFIX: &str = "tenant.option.";
 /// In the error of a creation, it precedes PostgreSQL's objection to the options.

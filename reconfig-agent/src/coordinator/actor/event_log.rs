@@ -38,7 +38,7 @@ impl Actor {
             EventDraft::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
                 // The map itself begins the election of a database that is brought back.
-                if progress.trigger.is_none() && map.database_fact(database.id, IS_NEW).is_some() {
+                if progress.trigger.is_none() && map.has_flag(database.id, &IS_NEW) {
                     let (reason, to) = ("undrop database".to_owned(), Some(database.current.primary));
                     let steps =
                         self.laps.get(&database.id).map(|laps| laps.steps().to_vec()).unwrap_or_default();

@@ -14,8 +14,7 @@ use quorate_backup::restore_plan::{
 use quorate_fleet::Layout;
 use quorate_model::backups::{NewRestore, REPLACED, RESTORED_FROM};
 use quorate_model::{
-    BackupCommand, Command, CommandError, CommandResult, DatabaseId, DatabaseName, OperationKind, SqlError,
-    lookup,
+    BackupCommand, Command, CommandError, CommandResult, DatabaseName, OperationKind, SqlError, lookup,
 };
 use std::sync::Arc;
 use syntax::read_request;
@@ -211,9 +210,7 @@ impl AdminStatement for UndoRestore {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (super::source::current(session).await?.0, &self.0);
         let database = lookup::database(&map, name)?.id;
-        let Some(former) =
-            map.database_fact(database, REPLACED).and_then(|number| number.parse().ok()).map(DatabaseId)
-        else {
+        let Some(former) = map.database_value(database, &REPLACED) else {
             return Err(SqlError::wrong_state( format!("{name} is not the result of a restore in place"))
                 .hint("CANCEL OPERATION stops one that still runs. After an undo, UNDROP DATABASE … AS opens the restored one."));
         };
