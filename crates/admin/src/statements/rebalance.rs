@@ -112,14 +112,12 @@ impl AdminStatement for Rebalance {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let scope = self.scope(&map)?;
-        if !self.is_dry {
-            if !map.fleet.plan.is_empty() {
-                let message = format!("{} steps of another plan are pending", map.fleet.plan.len());
-                let hint =
-                    "SHOW PLAN lists them, WAIT REBALANCE follows them, and CANCEL REBALANCE drops them.";
-                return Err(SqlError::wrong_state(message).hint(hint));
-            }
+        if !self.is_dry && !map.fleet.plan.is_empty() {
+            let message = format!("{} steps of another plan are pending", map.fleet.plan.len());
+            let hint = "SHOW PLAN lists them, WAIT REBALANCE follows them, and CANCEL REBALANCE drops them.";
+            return Err(SqlError::wrong_state(message).hint(hint));
         }
+
         let (seen, shared) = (observe(session.context.as_ref(), &map).await, map.clone());
         let planning = tokio::task::spawn_blocking(move || {
             let mut layout = Layout::of(&shared, &seen);

@@ -5,10 +5,12 @@ use crate::statement::{AdminStatement, StatementContext};
 use futures::future::BoxFuture;
 use quorate_model::SqlError;
 
+type PendingRows<'a> = BoxFuture<'a, Result<Vec<ResultRow>, SqlError>>;
+
 #[derive(Debug)]
 pub struct ShowRows {
     pub columns: &'static [Column],
-    pub rows: fn(&StatementContext) -> BoxFuture<'_, Result<Vec<ResultRow>, SqlError>>,
+    pub rows: fn(&StatementContext) -> PendingRows<'_>,
 }
 
 #[async_trait::async_trait]
