@@ -78,8 +78,8 @@ impl Identity {
             _ if protocol.is_some() => Ok(()),
             None => Err("this node has not read its map yet".to_owned()),
             Some(Some(release)) if release < previous => Err(format!(
-                "{peer} runs release {release}, which cannot share a cluster with {current}; hint: upgrade every node \
-                to {previous} first"
+                "{peer} was last recorded with release {release}, which cannot share a cluster with {current}; hint: \
+                install {current} on it, or roll the others back and upgrade every node to {previous} first"
             )),
             Some(_) => Ok(()),
         }

@@ -125,7 +125,7 @@ async fn a_peer_two_releases_away_is_refused_in_both_directions() {
         for answer in [one.ask(N2, b"hello").await, two.ask(N1, b"hello").await] {
             assert_eq!(answer.is_ok(), is_served, "{protocols:?}, {recorded}: {answer:?}");
             if recorded == "0.7.3" {
-                assert!(answer.unwrap_err().to_string().contains("n2 runs release 0.7"));
+                assert!(answer.unwrap_err().to_string().contains("n2 was last recorded with release 0.7"));
             }
         }
     }

@@ -136,12 +136,16 @@ fn stored(setting: &Setting, text: &str) -> Result<String, String> {
     }
 }
 
-/// A stored value, as it can be typed again.
+/// A stored value, as it can be typed again. Of certificates, only the names.
 pub fn shown(setting: &Setting, stored: &str) -> String {
     match (setting.kind, stored.parse()) {
         (SettingKind::Quantity(unit, ..), Ok(value)) => unit.show(value),
         (SettingKind::Seconds(..), Ok(0)) => "never".to_owned(),
         (SettingKind::Seconds(..), Ok(seconds)) => shown_span(seconds),
+        // The file that was pasted may have held the CA's key too.
+        (SettingKind::Certificates, _) => {
+            ClientAuthorities::parse(stored).map(|all| all.names().join(", ")).unwrap_or_default()
+        }
         _ => stored.to_owned(),
     }
 }

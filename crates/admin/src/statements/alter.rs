@@ -151,7 +151,7 @@ struct AlterSettings {
 #[async_trait::async_trait]
 impl AdminStatement for AlterSettings {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (before, AlterSettings { owner: name, changes }) = (session.fresh_map().await, self);
+        let (before, AlterSettings { owner: name, changes }) = (session.current_map().await?, self);
         let owner = name.find(&before)?;
         check_features(&before, changes)?;
         backups::settings::check_changes(session, &before, changes).await?;

@@ -235,7 +235,9 @@ async fn invalid_statements_change_nothing() {
         assert!(text.contains(says), "{statement}: {text}");
     }
     *port.cluster.leaderless.lock() = true;
-    assert_eq!(refused(&client, "DROP DATABASE demo.app").await.0, "57P03");
+    for statement in ["DROP DATABASE demo.app", "ALTER SERVER unknown_here SET tls = 'bound'"] {
+        assert_eq!(refused(&client, statement).await.0, "57P03", "{statement}");
+    }
     assert_eq!(before, port.cluster.state());
     // SHOW works without a leader.
     assert_eq!(client.query("SHOW DATABASES", &[]).await.unwrap().len(), 1);
@@ -447,7 +449,11 @@ async fn alter_server_sets_client_authentication() {
     let directory = tempfile::tempdir().unwrap();
     quorate_transport::authority::Authority::create(directory.path()).unwrap();
     let ca = std::fs::read_to_string(directory.path().join("ca.pem")).unwrap();
-    client.batch_execute(&format!("ALTER SERVER demo SET client_ca = '{ca}'")).await.unwrap();
+    let key = std::fs::read_to_string(directory.path().join("ca.key")).unwrap();
+    client.batch_execute(&format!("ALTER SERVER demo SET client_ca = '{ca}{key}'")).await.unwrap();
+    let settings = client.query("SHOW SETTINGS OF demo", &[]).await.unwrap();
+    let row = settings.iter().find(|row| row.get::<_, &str>("setting") == "client_ca").unwrap();
+    assert_eq!(row.get::<_, &str>("value"), shown().await.1);
     client.batch_execute("ALTER SERVER demo SET client_auth = 'Either'").await.unwrap();
     let (auth, authorities) = shown().await;
     assert!(auth == "either" && authorities.contains("quorate cluster") && authorities.contains("(until "));

@@ -215,7 +215,7 @@ fn own_command(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::settings::{ALL, CPU_MAX, SettingKind, SettingScope::*};
+    use crate::settings::{ALL, ARCHIVE_KEEP, CPU_MAX, SESSIONS, SettingKind, SettingScope::*};
     use crate::{NodeId, NodeRecord};
 
     /// With the tier `t` and the database `s.d`.
@@ -304,6 +304,22 @@ mod tests {
             in_force(map, Database, &CPU_MAX),
             (objective.get(Term::CpuMax).unwrap().to_string(), Some(Tier))
         );
+    }
+
+    proptest::proptest! {
+        /// `apply` and the planner read limits and backups through types of their own.
+        #[test]
+        fn the_typed_views_inherit_like_the_table(changes in proptest::collection::vec((0..3usize, 0..3usize, 0..3usize), 0..12)) {
+            let map = &mut cluster();
+            for (setting, scope, value) in changes {
+                let (setting, values) = [(&TIER, ["t", "basic"]), (&SESSIONS, ["7", "unlimited"]), (&ARCHIVE_KEEP, ["60", "90"])][setting];
+                set(map, setting.scopes[scope % setting.scopes.len()], setting, values.get(value).copied());
+            }
+            let database = map.database_named("s", "d").unwrap();
+            let number = |setting| in_force(map, Database, setting).0.parse::<u64>().ok();
+            assert_eq!(map.objective(database).get(Term::Sessions), number(&SESSIONS));
+            assert_eq!(Some(map.archive_policy(database).keep_ms / 1_000), number(&ARCHIVE_KEEP));
+        }
     }
 
     #[test]

@@ -56,8 +56,9 @@ impl FirstDatabase {
                     Some(server) if server.id.0 == 1 && map.last_id == 1 => 1,
                     _ => return,
                 };
-                match executor.execute(&caller, &self.statements[step], tokio::sync::mpsc::channel(1).0).await
-                {
+                // The receiver is dropped at once, so that no notice waits for a reader.
+                let (notices, _) = tokio::sync::mpsc::channel(1);
+                match executor.execute(&caller, &self.statements[step], notices).await {
                     Ok(_) => continue,
                     Err(error) if error.message != told => {
                         tracing::info!(reason = error.message, "the first database is not created yet");

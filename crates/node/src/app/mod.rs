@@ -143,7 +143,11 @@ pub async fn open(
     let map = MapHandle::start(map_config, peers.clone()).await?;
     let (known, stored) = (map.watch(), map.last_known());
     peers.read_releases(move |node| {
-        let of = |map: &PartitionMap| map.nodes.get(&node).map(|record| Release::of(&record.version));
+        let of = |map: &PartitionMap| {
+            let record =
+                map.nodes.get(&node).or(map.roster.joining.get(&node).map(|joining| &joining.record));
+            record.map(|record| Release::of(&record.version))
+        };
         of(&known.borrow()).max(of(&stored))
     });
     plan.disks.watch_map_fault(map.fault());

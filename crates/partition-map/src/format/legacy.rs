@@ -13,19 +13,33 @@ pub(crate) const LAST: u8 = 9;
 pub(crate) fn encode(
     MapState { map, recent, last_applied, membership }: &MapState,
 ) -> Result<Vec<u8>, postcard::Error> {
+    // A new field must not be dropped here. If it is not empty, `MapState::encode` has to choose the current format,
+    // because a node of the previous release can still register after the upgrade has finished.
+    let PartitionMap {
+        nodes,
+        servers,
+        databases,
+        operations,
+        events,
+        last_id,
+        last_event,
+        cluster,
+        cluster_settings,
+        node_facts,
+        database_facts,
+        roster,
+        objectives,
+        fleet,
+        availability,
+        access,
+        tenants,
+        backups,
+    } = map.as_ref();
     let parts = (
-        (&map.nodes, &map.servers, &map.databases, &map.operations, &map.events, map.last_id, map.last_event),
+        (nodes, servers, databases, operations, events, last_id, last_event),
         (recent, last_applied, membership),
-        (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts),
-        (
-            &map.roster,
-            &map.objectives,
-            &map.fleet,
-            &map.availability,
-            &map.access,
-            &map.tenants,
-            &map.backups,
-        ),
+        (cluster, cluster_settings, node_facts, database_facts),
+        (roster, objectives, fleet, availability, access, tenants, backups),
     );
     postcard::to_extend(&parts, vec![LAST])
 }
