@@ -176,7 +176,8 @@ impl Rewriter<'_> {
             // commit what came before, hence the last check.
             return Some(self.announcing(checks.as_bytes(), tag, &hint, "COMMIT;"));
         }
-        let (code, tag) = self.step(text, statement)?;
+        // Outside a block, EXECUTE runs a prepared statement.
+        let (code, tag) = self.step(text, Some(statement).filter(|all| !all[0].is("execute"))?)?;
         Some(self.announcing(&code, tag, b"''", ""))
     }
 
@@ -212,8 +213,11 @@ impl Rewriter<'_> {
             .find(|piece| matches!(piece.token, GuardToken::Literal(_)) && !piece.is("'plpgsql'"))?;
         let GuardToken::Literal(body) = piece.token else { return None };
         self.found.has_block |= may_change_server(body);
-        // Only a dollar-quoted body is its own text.
-        let quote = piece.raw.starts_with(b"$").then(|| (piece.raw.len() - body.len()) / 2)?;
+        // Only a dollar-quoted body is its own text, and only if its quote is closed.
+        let quote = piece.raw.strip_prefix(b"$")?.iter().position(|byte| *byte == b'$')? + 2;
+        if piece.raw.len() != body.len() + 2 * quote {
+            return None;
+        }
         let (whole, start) = (span(statement), piece.at + quote);
         let code = self.statements(body, true)?;
         Some([&text[whole.start..start], &code, text.get(start + body.len()..whole.end)?].concat())

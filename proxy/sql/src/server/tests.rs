@@ -27,6 +27,11 @@ fn what_the_instance_can_do_stays_as_it_is() {
         "create extension pg_trgm",
         "alter extension vector set schema x",
         "do $$ begin execute 'grant select on ' || x; end $$",
+        // PostgreSQL must name the missing quote.
+        "do $$ create role",
+        "do $a$ begin create role x; end $b$",
+        // A prepared statement of that name.
+        "do $$ begin end $$; execute format('create role x')",
         // Without standard_conforming_strings, this is one literal.
         r"select 'a\'; drop database x; --'",
         // In SJIS, this backslash is part of a letter.
