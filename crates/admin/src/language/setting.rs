@@ -6,6 +6,7 @@ use quorate_archive::store::address::StoreAddress;
 use quorate_model::backups::settings::NONE;
 use quorate_model::objective::UNLIMITED;
 use quorate_model::settings::{self, Setting, SettingKind, SettingScope};
+use quorate_model::suggest::closest;
 use quorate_model::{AllowList, SqlError};
 use quorate_proxy::certificate::ClientAuthorities;
 
@@ -31,7 +32,7 @@ pub fn read_changes(
         if changes.iter().any(|(earlier, _)| earlier.name == setting.name) {
             return Err(SqlError::syntax(format!("{} is given twice", setting.name)).at(at));
         }
-        changes.push((setting, if is_reset { None } else { Some(read_value(cursor, setting)?) }));
+        changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
         if cursor.symbol(',').is_err() {
             return if is_list { cursor.symbol(')').map(|()| changes) } else { Ok(changes) };
         }
@@ -39,25 +40,41 @@ pub fn read_changes(
 }
 
 fn unknown(cursor: &TokenCursor<'_>, scope: SettingScope) -> SqlError {
-    let error = cursor.unexpected(&Vec::from_iter(scope.settings().map(|setting| setting.name)));
-    let Some(other) = settings::ALL.iter().find(|setting| cursor.peek_word() == Some(setting.name)) else {
-        return error;
-    };
-    let statements = other.scopes.iter().map(|scope| format!("ALTER {}", scope.name().to_uppercase()));
-    error.hint(format!("{} is set by {}.", other.name, Vec::from_iter(statements).join(" or ")))
+    let (word, names) = (
+        cursor.peek_word().unwrap_or_default(),
+        Vec::from_iter(scope.settings().map(|setting| setting.name)),
+    );
+    let error = cursor.unexpected(&names);
+    if let Some(other) = settings::ALL.iter().find(|setting| setting.name == word) {
+        let statements = other.scopes.iter().map(|scope| format!("ALTER {}", scope.name().to_uppercase()));
+        return error.hint(format!("{word} is set by {}.", Vec::from_iter(statements).join(" or ")));
+    }
+    match closest(word, names) {
+        Some(_) => error,
+        None => error.hint("SHOW SETTINGS lists the names. For PostgreSQL's other parameters, see the manual's page on them."),
+    }
 }
 
-fn read_value(cursor: &mut TokenCursor<'_>, setting: &Setting) -> Result<String, SqlError> {
-    cursor.symbol('=')?;
+/// `None` is `DEFAULT`.
+fn read_value(cursor: &mut TokenCursor<'_>, setting: &Setting) -> Result<Option<String>, SqlError> {
+    if !cursor.accept("TO") {
+        cursor.symbol('=')?;
+    }
+    // A tier may have that name.
+    if setting.kind != SettingKind::TierName && cursor.accept("DEFAULT") {
+        return Ok(None);
+    }
     let (at, expected) = (cursor.at(), expected(setting));
     let text = match setting.kind {
         SettingKind::Quantity(..)
         | SettingKind::Seconds(..)
         | SettingKind::ArchiveAddress
         | SettingKind::PublicKeys => cursor.quantity(&expected)?,
+        SettingKind::Networks | SettingKind::Certificates => cursor.text("a value in quotes")?,
         _ => cursor.text_or_number(&expected).or_else(|_| cursor.name(&expected))?,
     };
     stored(setting, text.trim())
+        .map(Some)
         .map_err(|why| SqlError::invalid_value(why).at(at).hint(format!("Expected {expected}.")))
 }
 
@@ -66,7 +83,9 @@ pub fn expected(setting: &Setting) -> String {
     match setting.kind {
         SettingKind::Choice(all) => format!("'{}'", all.join("' or '")),
         SettingKind::Integer(least, most) => format!("a whole number from {least} to {most}"),
-        SettingKind::Quantity(unit, ..) => unit.examples().to_owned(),
+        SettingKind::Quantity(unit, least, _) => {
+            format!("{}; at least {}", unit.examples(), unit.show(least))
+        }
         SettingKind::Seconds(0, _) => "a time such as '30 s' or '14 days', or 'never'".to_owned(),
         SettingKind::Seconds(..) => "a time such as '30 s' or '14 days'".to_owned(),
         SettingKind::TierName => "the name of a tier".to_owned(),
@@ -99,8 +118,10 @@ fn stored(setting: &Setting, text: &str) -> Result<String, String> {
             }
         },
         SettingKind::Seconds(0, _) if is_none => Ok("0".to_owned()),
+        SettingKind::Seconds(..) if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") => {
+            Err(format!("the unit M of {name} could mean minutes or months; write it out"))
+        }
         SettingKind::Seconds(least, most) => {
-            // In lower case, because to humantime M is a month and m a minute.
             let span = humantime::parse_duration(&lower).ok().filter(|span| span.subsec_nanos() == 0);
             let seconds =
                 span.map(|span| span.as_secs()).filter(|seconds| (least.max(1)..=most).contains(seconds));
@@ -171,7 +192,7 @@ mod tests {
             ["2 Weeks", "36h", "1 day"].map(keep),
             ["14 days", "36 hours", "1 day"].map(|text| Some(text.to_owned()))
         );
-        assert_eq!(["14", "0 s", "500ms", "off"].map(keep), [None, None, None, None]);
+        assert_eq!(["14", "0 s", "500ms", "off", "3M"].map(keep), [None, None, None, None, None]);
         for setting in [settings::ARCHIVE, settings::ARCHIVE_RECOVERY_KEY] {
             for text in ["AGE-SECRET-KEY-1HUNTER2", "s3://id:HUNTER2@bucket"] {
                 assert!(stored(&setting, text).is_err_and(|why| !why.contains("HUNTER2")));

@@ -8,7 +8,7 @@ use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::settings::{BALANCE, SettingGroup, SettingScope, TLS};
+use quorate_model::settings::{BALANCE, Setting, SettingGroup, SettingScope, TLS};
 use quorate_model::{CommandError, DatabaseName, PartitionMap, SettingOwner, SqlError, lookup};
 use std::sync::Arc;
 
@@ -112,7 +112,8 @@ fn read(
     if !is_reset && !cursor.accept("SET") {
         return Err(cursor.unexpected(&[&["SET", "RESET"], others].concat()));
     }
-    let changes = if is_reset && scope != SettingScope::Cluster && cursor.accept("ALL") {
+    let is_all = is_reset && scope != SettingScope::Cluster && cursor.accept("ALL");
+    let changes = if is_all {
         scope
             .settings()
             .filter(|setting| setting.group == SettingGroup::Limits)
@@ -124,7 +125,7 @@ fn read(
     if changes.len() > 1 {
         check_combinable(&changes)?;
     }
-    Ok(Arc::new(AlterSettings { owner, changes }))
+    Ok(Arc::new(AlterSettings { owner, changes, is_all }))
 }
 
 /// Refuses a setting that cannot share the map's command, since a statement takes effect whole or not at all.
@@ -146,12 +147,14 @@ pub fn check_features(map: &PartitionMap, changes: &SettingChanges) -> Result<()
 struct AlterSettings {
     owner: OwnerName,
     changes: SettingChanges,
+    /// `RESET ALL`
+    is_all: bool,
 }
 
 #[async_trait::async_trait]
 impl AdminStatement for AlterSettings {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (before, AlterSettings { owner: name, changes }) = (session.current_map().await?, self);
+        let (before, AlterSettings { owner: name, changes, is_all }) = (session.current_map().await?, self);
         let owner = name.find(&before)?;
         check_features(&before, changes)?;
         backups::settings::check_changes(session, &before, changes).await?;
@@ -161,6 +164,15 @@ impl AdminStatement for AlterSettings {
             .await?;
 
         let after = session.fresh_map().await;
+        let is_kept = |setting: &&Setting| {
+            *is_all && setting.group != SettingGroup::Limits && before.own_setting(owner, setting).is_some()
+        };
+        let kept = Vec::from_iter(owner.scope().settings().filter(is_kept).map(|setting| setting.name));
+        if !kept.is_empty() {
+            session
+                .notice(format!("RESET ALL resets the tier and the limits; still set: {}", kept.join(", ")))
+                .await;
+        }
         let has = |group| changes.iter().any(|(setting, _)| setting.group == group);
         if has(SettingGroup::Limits) {
             objective::tell_consequences(session, &before, &after, changes).await;

@@ -22,11 +22,9 @@ pub async fn tell_consequences(
     };
     let changed: Vec<&Database> = after.databases.values().filter(is_changed).collect();
     let notice = match changed.len() {
-        0 => {
-            "no existing database's objective has changed; a new one is checked when it is created".to_owned()
-        }
-        1 => "1 database has the new objective within a second, for open sessions too".to_owned(),
-        count => format!("{count} databases have the new objective within a second, for open sessions too"),
+        0 => "no existing database's limits have changed; a new one is checked when it is created".to_owned(),
+        1 => "1 database has the new limits within a second, for open sessions too".to_owned(),
+        count => format!("{count} databases have the new limits within a second, for open sessions too"),
     };
     session.notice(notice).await;
     if changes.iter().any(|(setting, _)| [TIER, SESSIONS, CPU, CPU_MAX].contains(setting)) {

@@ -17,18 +17,19 @@ pub const SETTINGS: StatementSpec = StatementSpec {
     help: "lists the settings of the cluster, a server, a database or a tier, with the values in force and their source",
     example: "SHOW SETTINGS OF shop.app",
     parse: |cursor| {
-        let owner =
-            match cursor.accept("OF").then(|| cursor.name("a server, a database or TIER")).transpose()? {
-                None => OwnerName::Cluster,
-                Some(server) if cursor.symbol('.').is_ok() => OwnerName::Database(DatabaseName {
-                    server,
-                    database: cursor.name("the database's name")?,
-                }),
-                Some(word) if word == "tier" && cursor.peek().is_some() => {
-                    OwnerName::Tier(cursor.name("the name of a tier")?.to_lowercase())
-                }
-                Some(server) => OwnerName::Server(server),
-            };
+        let owner = match (cursor.accept("OF") || cursor.peek().is_some())
+            .then(|| cursor.name("a server, a database or TIER"))
+            .transpose()?
+        {
+            None => OwnerName::Cluster,
+            Some(server) if cursor.symbol('.').is_ok() => {
+                OwnerName::Database(DatabaseName { server, database: cursor.name("the database's name")? })
+            }
+            Some(word) if word == "tier" && cursor.peek().is_some() => {
+                OwnerName::Tier(cursor.name("the name of a tier")?.to_lowercase())
+            }
+            Some(server) => OwnerName::Server(server),
+        };
         Ok(Arc::new(ShowSettings { owner, only: None }))
     },
 };
@@ -73,7 +74,11 @@ impl AdminStatement for ShowSettings {
         let map = session.fresh_map().await;
         let owner = self.owner.find(&map)?;
         let row = |setting: &Setting| -> ResultRow {
-            let value = map.setting(owner, setting);
+            let mut value = map.setting(owner, setting);
+            // Until it is altered, the cluster has the value of the nodes' files.
+            let is_initial =
+                setting.group == SettingGroup::Postgres && !map.cluster_settings.contains_key(setting.name);
+            value.source.take_if(|_| is_initial && value.text == setting.default);
             let (text, default) = (shown(setting, &value.text), shown(setting, setting.default));
             vec![
                 setting.name.into(),

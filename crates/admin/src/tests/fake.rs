@@ -98,7 +98,7 @@ impl FakeCluster {
 
     /// The map without its audit records, which a refused statement adds too.
     pub fn state(&self) -> PartitionMap {
-        PartitionMap { access: Default::default(), ..PartitionMap::clone(&self.map()) }
+        PartitionMap { access: Default::default(), last_event: 0, ..PartitionMap::clone(&self.map()) }
     }
 
     /// Brings a database that was just created into phase Stable and ends its operation.

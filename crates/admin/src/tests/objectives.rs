@@ -1,7 +1,7 @@
 //! Objectives and tiers.
 
 use super::membership::refusal;
-use super::protocol::{Port, admin, port};
+use super::protocol::{Port, admin, admin_with_notices, port};
 use crate::AdminContext;
 use quorate_model::promises::{CORES_FACT, DISK_FACT};
 use quorate_model::*;
@@ -91,9 +91,10 @@ async fn databases_go_where_their_promise_fits_until_none_is_left() {
 
 #[tokio::test]
 async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
-    let (_port, client) = cluster().await;
+    let (port, client) = cluster().await;
     let statements = "CREATE DATABASE s.d; ALTER CLUSTER SET archive_keep = '3 days'; ALTER SERVER s SET tier = basic; \
-        ALTER DATABASE s.d SET pool_mode = transaction; ALTER SERVER s SET sessions = 7";
+        ALTER DATABASE s.d SET pool_mode TO transaction; ALTER DATABASE s.d SET pool_size = 5; \
+        ALTER DATABASE s.d SET pool_size = DEFAULT; ALTER SERVER s SET sessions = 7";
     client.batch_execute(statements).await.unwrap();
     let of = async |owner: &str, name: &str| {
         let rows = client.query(&format!("SHOW SETTINGS {owner}"), &[]).await.unwrap();
@@ -105,7 +106,11 @@ async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
     assert_eq!(of("OF s.d", "sessions").await, "7, server");
     assert_eq!(of("OF s.d", "pool_mode").await, "transaction, database");
     assert_eq!(of("OF TIER premium", "cpu").await, "1, tier premium");
+    assert_eq!(of("s.d", "pool_size").await, "20, default");
     assert_eq!(of("", "balance").await, "manual, default");
+    let (listening, mut notices) = admin_with_notices(&port).await;
+    listening.batch_execute("ALTER DATABASE s.d RESET ALL").await.unwrap();
+    assert!(notices.recv().await.unwrap().ends_with("still set: pool_mode"));
     for (scope, owner) in
         [(settings::SettingScope::Server, "SERVER s"), (settings::SettingScope::Database, "DATABASE s.d")]
     {
@@ -126,6 +131,10 @@ async fn a_wrong_name_gets_the_right_one() {
         ("ALTER DATABASE s.d SET pool_mdoe = 'session'", "Did you mean pool_mode?"),
         ("ALTER CLUSTER RESET archive_kep", "Did you mean archive_keep?"),
         ("ALTER SERVER s SET (cpu = 1, sesions = 5)", "Did you mean sessions?"),
+        (
+            "ALTER CLUSTER SET work_mem = '8MB'",
+            "SHOW SETTINGS lists the names. For PostgreSQL's other parameters, see the manual's page on them.",
+        ),
         ("ALTER CLUSTER SET pool_size = 5", "pool_size is set by ALTER DATABASE."),
     ] {
         let error = client.batch_execute(statement).await.unwrap_err();

@@ -189,7 +189,7 @@ async fn events_show_their_steps() {
     let [row] = Vec::from_iter(rows.iter().filter(|row| row.get::<_, &str>("event") != "order"))[..] else {
         panic!("{rows:?}")
     };
-    assert_eq!(row.get::<_, i64>("id"), 1);
+    assert_eq!(row.get::<_, i64>("id"), 3, "after the audit records of the server and the database");
     assert_eq!(row.get::<_, String>("time"), "2026-03-01T07:05:09.042Z");
     assert_eq!(row.get::<_, String>("event"), "failover");
     assert_eq!(

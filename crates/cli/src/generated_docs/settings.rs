@@ -16,7 +16,7 @@ fn page_is_current() {
     page.paragraph(
         "A database inherits from its server, and a server from the cluster. For the limits, a server or a database that\n\
          has a `tier` inherits from that tier instead. Limits, and settings of placement, can change together in one\n\
-         `SET (name = value, …)`; each of the others takes a statement of its own.",
+         `SET (name = value, …)`; each of the others takes a statement of its own. `RESET ALL` resets only the tier and the limits.",
     );
     for group in ALL.chunk_by(|a, b| a.group == b.group) {
         page.heading(&format!("{:?}", group[0].group).replace("Postgres", "PostgreSQL"));
