@@ -3,13 +3,19 @@
 use super::page::ReferencePage;
 use crate::cli::{Cli, EXIT_CODES};
 use clap::CommandFactory;
+use std::collections::BTreeSet;
 
 #[test]
 fn page_is_current() {
     let mut page = ReferencePage::new("Command line", "the help texts");
     let mut command = Cli::command();
     command.build();
-    describe(&mut page, &mut command);
+    let mut common = BTreeSet::new();
+    describe(&mut page, &mut command, &mut common);
+    page.heading("Common options");
+    page.paragraph("The commands that connect to the admin port take these.");
+    page.code("text", &common.pop_first().unwrap());
+    assert!(common.is_empty(), "the common options differ between commands: {common:?}");
     page.heading("Environment");
     page.table(&["Variable", "Meaning"]);
     page.row(
@@ -30,14 +36,22 @@ fn page_is_current() {
     page.check("command-line.md");
 }
 
-fn describe(page: &mut ReferencePage, command: &mut clap::Command) {
+fn describe(page: &mut ReferencePage, command: &mut clap::Command, common: &mut BTreeSet<String>) {
     assert!(command.get_about().is_some(), "{command} has no doc comment");
     for argument in command.get_arguments() {
         assert!(argument.get_help().is_some(), "{argument} has no doc comment");
     }
     page.heading(command.get_bin_name().unwrap_or(command.get_name()));
-    page.code("text", &command.clone().term_width(100).render_long_help().to_string());
+    let help = command.clone().term_width(100).render_long_help().to_string();
+    match help.split_once("\nCommon options:\n") {
+        Some((own, shared)) if shared.contains("--url") => {
+            common.insert(shared.to_owned());
+            page.code("text", own);
+            page.paragraph("It also takes the [common options](#common-options).");
+        }
+        _ => page.code("text", &help),
+    }
     for subcommand in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
-        describe(page, subcommand);
+        describe(page, subcommand, common);
     }
 }
