@@ -107,6 +107,8 @@ pub struct Descriptions {
     awaited: VecDeque<(u32, Purpose)>,
     replies: Replies,
     check: Option<RowCheck>,
+    /// The client's message behind the latest check is a Describe.
+    checks_describe: bool,
     /// Tells whether a description is that of the latest unnamed statement.
     unnamed_parses: u32,
 }
@@ -122,8 +124,9 @@ impl Descriptions {
         self.awaited.push_back((number, Purpose::Learn(parse, self.unnamed_parses)));
     }
 
-    /// The proxy's Parse of that number is followed by a Describe, and then by the client's message.
-    pub fn check(&mut self, number: u32, rows: Option<RowType>) {
+    /// The proxy's Parse of that number is followed by a Describe, and then by the client's message with that tag.
+    pub fn check(&mut self, number: u32, rows: Option<RowType>, tag: u8) {
+        self.checks_describe = tag == b'D';
         self.awaited.push_back((number, Purpose::Check(rows)));
         self.check = Some(RowCheck::NeedsFlush);
     }
@@ -166,6 +169,17 @@ impl Descriptions {
     #[inline]
     pub fn expects_reply(&self) -> bool {
         !matches!(self.replies, Replies::Others)
+    }
+
+    /// The ParameterDescription that the client must get before this message. If the check's Describe fails, the server
+    /// skips the client's, which would have got that far too.
+    pub fn parameters_before(&self, tag: u8) -> Option<Vec<u8>> {
+        let Replies::Description(Purpose::Check(_), parameters) = &self.replies else { return None };
+        (tag == b'E' && self.checks_describe && !parameters.is_empty()).then(|| {
+            let mut out = Vec::new();
+            message(&mut out, b't', |body| body.extend_from_slice(parameters));
+            out
+        })
     }
 
     /// Returns whether the message is hidden from the client, and the description that it completes.

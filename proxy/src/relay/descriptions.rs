@@ -74,7 +74,7 @@ impl Relay {
         put_describe(&mut out, name);
         let (number, rows) = (prepared.parses_sent(), statement.rows);
         self.tracker.prepared_mut().begin_check(name);
-        self.tracker.descriptions_mut().check(number, rows);
+        self.tracker.descriptions_mut().check(number, rows, header.tag);
         for more in 0..=u32::from(replaces) {
             self.tracker.prepare_ours(number.wrapping_add(more));
         }
@@ -103,7 +103,7 @@ impl Relay {
         let mut out = Vec::new();
         put_marker(&mut out);
         put_describe(&mut out, name);
-        self.tracker.descriptions_mut().check(number, rows);
+        self.tracker.descriptions_mut().check(number, rows, header.tag);
         self.tracker.prepare_ours(number);
         self.insert_up(&out);
         true
@@ -147,6 +147,9 @@ impl Relay {
     pub(super) fn consume_description(&mut self, header: Header) -> bool {
         if !self.tracker.descriptions().expects_reply() {
             return false;
+        }
+        if let Some(parameters) = self.tracker.descriptions().parameters_before(header.tag) {
+            self.down.insert(&parameters);
         }
         let body = &self.down.unprocessed()[HEADER_BYTES..header.total];
         let (is_hidden, learnt) = self.tracker.descriptions_mut().on_server_message(header.tag, body);

@@ -133,7 +133,7 @@ impl Relay {
                 self.tracker.prepare_ours(parses);
             }
             if rewritten.checks.is_some() {
-                self.tracker.descriptions_mut().check(parses, rewritten.checks);
+                self.tracker.descriptions_mut().check(parses, rewritten.checks, header.tag);
             }
             true
         })

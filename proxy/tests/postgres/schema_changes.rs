@@ -333,6 +333,20 @@ async fn a_bound_statement_of_sql_prepare_keeps_its_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_describe_gets_its_parameters_before_the_error_of_a_restored_copy() {
+    in_modes(&BOTH, async |setup| {
+        let mut pair = setup.pair().await;
+        pair.succeeds(&[parse("read", READ), sync()]).await;
+        setup.fail_over().await;
+        pair.succeeds(&[parse("", "select 1"), run("", &[]), sync()]).await;
+        setup.migrate(TO_FLOAT).await;
+        // Within a batch the copy is not prepared anew, so the server itself refuses it.
+        pair.fails(CHANGED, &[parse("", "select 1"), describe("read"), sync()]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_parse_that_fails_in_a_pipeline_changes_no_statement() {
     in_modes(&BOTH, async |setup| {
         let (mut pair, mut other) = (setup.pair().await, setup.pair().await);
