@@ -2,7 +2,7 @@
 //! wait.
 //!
 //! The scan takes one pass and is conservative: a request that might commit counts as one that does. The rest
-//! of [`sql`](crate::sql) derives other effects with the help of the catalog.
+//! of this crate derives other effects with the help of the catalog.
 
 mod prefilter;
 mod quorum;
