@@ -425,6 +425,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// The log of a node's latest start by [`Cluster::launch_node`].
+    pub fn restart_log(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let mut logs = (1..=self.starts).map(|start| self.directory.join(format!("{name}-{start}.out")));
+        logs.rfind(|log| log.exists()).with_context(|| format!("{name} was not restarted"))
+    }
+
     /// Adds a node by `quorate join`, and starts it.
     pub async fn join_node(&mut self, name: &str, fault_domain: &str) -> anyhow::Result<()> {
         let token = self.admin().await?.rows("CREATE TOKEN").await?[0].text("token")?;

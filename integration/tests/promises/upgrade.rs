@@ -22,7 +22,9 @@ const SNAPSHOT_FORMATS: [u8; 2] = [9, 10];
 #[ignore = "make test-all"]
 fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back() {
     let Some(previous) = binaries::previous_release().unwrap() else { return };
-    with_cluster(ClusterOptions { first: Some(previous), ..ClusterOptions::default() }, async |cluster| {
+    let options =
+        ClusterOptions { first: Some(previous), limit: Some(UPGRADE_LIMIT), ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
         let ledger = begin_load(cluster).await?;
         let former = column(cluster, "SHOW NODES", "version").await?.remove(0);
         ensure!(former != VERSION, "the previous release is {former}");
@@ -181,12 +183,13 @@ async fn refused(cluster: &Cluster, args: &[&str], why: &str) -> anyhow::Result<
     Ok(())
 }
 
-/// Changes the map until the node has stored a snapshot in that format, which it must read at its next start.
+/// Appends to the log until the node has stored a snapshot in that format, which it must read at its next start.
 async fn store_snapshot(cluster: &Cluster, node: &str, format: u8) -> anyhow::Result<()> {
-    let (admin, log) = (cluster.admin().await?, cluster.node(node)?.data_dir.with_file_name("log"));
+    let (admin, log) = (cluster.admin().await?, cluster.restart_log(node)?);
     let earlier = std::fs::read(&log)?.len();
     wait::until("a snapshot is stored", UPGRADE_LIMIT, async || {
-        admin.rows(&"ALTER CLUSTER SET balance_count = 5;".repeat(50)).await?;
+        // Each is one entry of the log, and changes nothing.
+        admin.rows(&"UPGRADE LEAVE 'nobody';".repeat(50)).await?;
         let text = String::from_utf8_lossy(&std::fs::read(&log)?[earlier..]).into_owned();
         let Some(line) = text.lines().find(|line| line.contains("storing a snapshot")) else {
             return Ok(Err(()));
