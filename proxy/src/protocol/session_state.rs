@@ -235,6 +235,12 @@ impl SessionState {
         !self.known.prepares.is_empty() || self.stale.with(self.fresh).with(self.sent).has(Effects::PREPARED)
     }
 
+    /// Whether the backend may listen on a channel.
+    #[inline]
+    pub fn may_listen(&self) -> bool {
+        !self.known.channels.is_empty() || self.stale.with(self.fresh).with(self.sent).has(Effects::LISTEN)
+    }
+
     /// Whether a state query is due.
     #[inline]
     pub fn is_stale(&self) -> bool {

@@ -29,6 +29,8 @@ impl Relay {
             || self.role != RelaySide::Entry
             || !self.tracker.is_idle()
             || !is_plain_begin(&message[HEADER_BYTES..])
+            // An idle backend would deliver notifications into what the client takes for a block.
+            || self.tracker.state().may_listen()
             || self.state_query.running.is_some()
             || self.failed_block.pending.is_some()
             || !self.down.at_boundary()

@@ -189,6 +189,16 @@ async fn notifications_come_while_a_client_listens() {
     soon(client.batch_execute("notify news, 'hello'")).await.unwrap();
     let (tag, body) = raw.message().await;
     assert!(tag == b'A' && body.ends_with(b"news\0hello\0"));
+    // A block holds notifications back, so the backend must be in it when BEGIN is answered.
+    let admin = postgres.admin().await;
+    let in_block = "select count(*) from pg_stat_activity where state = 'idle in transaction'";
+    for _ in 0..20 {
+        raw.send(b'Q', b"begin\0").await;
+        raw.until_ready().await;
+        assert_eq!(number(&admin, in_block).await.unwrap(), 1);
+        raw.send(b'Q', b"commit\0").await;
+        raw.until_ready().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
