@@ -3,9 +3,11 @@
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Order, OrderError, OrderReply};
 use quorate_model::{
-    Capacity, CapacityGoal, DiskReport, Epoch, NodeId, PartitionMap, ReplicaId, ReplicaReport,
+    Capacity, CapacityGoal, DiskReport, Epoch, Extensible, NodeId, PartitionMap, ReplicaDetails, ReplicaId,
+    ReplicaReport,
 };
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, RpcError, Service, decode, encode};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +67,43 @@ pub enum CapacityAction {
     ExpectSwitchover,
 }
 
+/// A message that may hold reports. Their details follow it on the wire, where 0.8 ignores them.
+pub trait WithReports: Serialize + DeserializeOwned {
+    fn reports(&mut self) -> Vec<&mut ReplicaReport>;
+}
+
+impl WithReports for AgentRequest {
+    fn reports(&mut self) -> Vec<&mut ReplicaReport> {
+        match self {
+            AgentRequest::Push(reports) | AgentRequest::PushNews(reports) => reports.iter_mut().collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl WithReports for AgentResponse {
+    fn reports(&mut self) -> Vec<&mut ReplicaReport> {
+        match self {
+            AgentResponse::Reports(reports) => reports.iter_mut().collect(),
+            AgentResponse::Capacities(copies) => copies.iter_mut().map(|copy| &mut copy.report).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+pub fn encode_detailed(mut message: impl WithReports) -> bytes::Bytes {
+    let details: Vec<_> = message.reports().into_iter().map(|r| std::mem::take(&mut r.details)).collect();
+    if details.is_empty() { encode(&message) } else { encode(&(message, Extensible(details))) }
+}
+
+pub fn decode_detailed<T: WithReports>(bytes: &[u8]) -> Result<T, RpcError> {
+    let Ok((mut message, details)) = decode::<(T, Extensible<Vec<ReplicaDetails>>)>(bytes) else {
+        return decode(bytes);
+    };
+    message.reports().into_iter().zip(details.0).for_each(|(report, details)| report.details = details);
+    Ok(message)
+}
+
 /// Sends `request` to all `nodes` at once, and returns the responses that arrive in time.
 async fn broadcast(
     peers: &dyn PeerNetwork,
@@ -75,7 +114,7 @@ async fn broadcast(
     let body = &encode(&request);
     let calls = nodes.into_iter().map(|node| async move {
         let answer = peers.call(node, Service::Agent, body.clone(), deadline).await.ok()?;
-        Some((node, decode(&answer).ok()?))
+        Some((node, decode_detailed(&answer).ok()?))
     });
     futures::future::join_all(calls).await.into_iter().flatten()
 }
@@ -131,6 +170,19 @@ pub async fn ask_capacities(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[allow(clippy::unwrap_used)]
+    fn details_reach_this_release_and_the_previous_one_reads_the_rest() {
+        let plain = ReplicaReport::absent(quorate_model::DatabaseId(1), ReplicaId(2), NodeId(3));
+        let mut detailed = plain.clone();
+        detailed.details.replay_lsn = Some(quorate_model::Lsn(7));
+        let request = AgentRequest::Push(vec![detailed.clone()]);
+        let only = |mut request: AgentRequest| request.reports().remove(0).clone();
+        assert_eq!(only(decode_detailed(&encode_detailed(request.clone())).unwrap()), detailed);
+        assert_eq!(only(decode(&encode_detailed(request.clone())).unwrap()), plain);
+        assert_eq!(only(decode_detailed(&encode(&request)).unwrap()), plain);
+    }
 
     #[test]
     fn recorded_messages() {

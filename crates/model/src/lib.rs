@@ -58,7 +58,7 @@ pub use queries::{capacity, lookup, needs, postgres, promises, setting_values, u
 pub use release::{Feature, Release};
 pub use replication::DatabaseTable;
 pub use replication::{configuration, database, epoch, lease, lsn, operation, position, report};
-pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
+pub use report::{GateReport, InstanceRole, ReplicaDetails, ReplicaReport, RunState};
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};
 pub use setting_values::{SettingOwner, SettingValue};

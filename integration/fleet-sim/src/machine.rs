@@ -37,6 +37,7 @@ pub fn working(database: &Database, replica: ReplicaId, node: NodeId) -> Replica
         data_directory: format!("/var/lib/quorate/replicas/{replica}/data"),
         socket: format!("/run/quorate/{replica}"),
         size_bytes: 1 << 30,
+        details: Default::default(),
         ..ReplicaReport::absent(database.id, replica, node)
     }
 }

@@ -43,12 +43,12 @@ pub use restored::mark_all_restored;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};
-use crate::protocol::{AgentRequest, AgentResponse};
+use crate::protocol::{AgentRequest, AgentResponse, decode_detailed, encode_detailed};
 use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId, ReplicaReport};
-use quorate_transport::{Handler, PeerNetwork, RpcError, Service, decode, encode};
+use quorate_transport::{Handler, PeerNetwork, RpcError, Service};
 use replica::LocalReplica;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -162,7 +162,7 @@ impl Agent {
 #[async_trait::async_trait]
 impl Handler for Agent {
     async fn call(&self, from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, RpcError> {
-        let mut request = decode(&body)?;
+        let mut request = decode_detailed(&body)?;
         match &mut request {
             AgentRequest::Order(_) | AgentRequest::ApplyCapacity(_) if !self.0.map.is_led_by(from).await => {
                 return Err(RpcError(format!("{from} does not lead the map, so it gives no orders")));
@@ -205,6 +205,6 @@ impl Handler for Agent {
                 AgentResponse::Done
             }
         };
-        Ok(encode(&response))
+        Ok(encode_detailed(response))
     }
 }

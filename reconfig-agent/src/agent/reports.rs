@@ -4,11 +4,11 @@ use super::Agent;
 use super::replica::LocalReplica;
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
-use crate::protocol::AgentRequest;
+use crate::protocol::{AgentRequest, encode_detailed};
 use quorate_model::{
     DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaId, ReplicaReport, RunState, Timeline,
 };
-use quorate_transport::{Service, encode};
+use quorate_transport::Service;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -157,7 +157,7 @@ impl Agent {
     }
 
     async fn tell(&self, node: NodeId, request: AgentRequest) -> bool {
-        let answer = self.0.peers.call(node, Service::Agent, encode(&request), PUSH_DEADLINE).await;
+        let answer = self.0.peers.call(node, Service::Agent, encode_detailed(request), PUSH_DEADLINE).await;
         answer.inspect_err(|error| tracing::debug!(%node, %error, "a report was not delivered")).is_ok()
     }
 }
@@ -212,5 +212,6 @@ fn self_report(replica: &LocalReplica) -> ReplicaReport {
         socket: replica.instance.sockets().display().to_string(),
         sessions: 0,
         size_bytes: sampled.map_or(0, |r| r.size_bytes),
+        details: sampled.map(|r| r.details.clone()).unwrap_or_default(),
     }
 }

@@ -325,5 +325,6 @@ pub fn primary_report(map: &PartitionMap, name: &str) -> ReplicaReport {
         socket: "/run/r1".to_owned(),
         sessions: 3,
         size_bytes: 7_000_000,
+        details: Default::default(),
     }
 }

@@ -29,6 +29,17 @@ pub struct ReplicaReport {
     pub socket: String,
     pub sessions: u32,
     pub size_bytes: u64,
+    /// Sent after the message that holds the report. A node of 0.8 sends none.
+    #[serde(skip)]
+    pub details: ReplicaDetails,
+}
+
+/// The part of a report that can gain fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaDetails {
+    /// How far a standby has replayed.
+    pub replay_lsn: Option<Lsn>,
 }
 
 impl ReplicaReport {
@@ -52,6 +63,7 @@ impl ReplicaReport {
             socket: String::new(),
             sessions: 0,
             size_bytes: 0,
+            details: ReplicaDetails::default(),
         }
     }
 

@@ -234,6 +234,7 @@ impl World {
                 socket: String::new(),
                 sessions: 0,
                 size_bytes: 0,
+                details: Default::default(),
             };
             let unhealthy_since_ms = self.unwell_since.get(id).copied();
             let latest = LastReport { report, at_ms: self.now, unhealthy_since_ms, last_open_term: None };
