@@ -59,6 +59,16 @@ impl MapConfig {
         }
     }
 
+    /// Lets the leader be silent for this much longer.
+    pub fn with_patience(self, patience: Duration) -> Self {
+        let more_ms = patience.as_millis() as u64;
+        MapConfig {
+            election_min_ms: self.election_min_ms + more_ms,
+            election_max_ms: self.election_max_ms + more_ms,
+            ..self
+        }
+    }
+
     /// The first three nodes, or five where there are that many.
     pub fn first_voters(nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         nodes.iter().copied().take(Self::voters_among(nodes.len())).collect()
@@ -103,9 +113,9 @@ impl MapConfig {
             enable_elect: false,
             // The lease.
             election_timeout_max: self.election_min_ms,
-            // The deadline of a vote.
+            // Unused, but it must be less.
             election_timeout_min: self.election_min_ms - 1,
-            // The deadline of an append, which includes a disk flush at the other side.
+            // The deadline of an append. If a flush takes longer, the repetition finds the entries there.
             heartbeat_interval: self.election_min_ms - 2,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
             snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,

@@ -16,8 +16,18 @@ pub struct Leadership {
     pub is_me: bool,
 }
 
+/// The most that a slow disk adds to a timeout. A leader that is slower is better replaced.
+const LONGEST_DISK_WAIT: Duration = Duration::from_secs(10);
+
+/// The time that Raft may spend on flushes in one round: its own, the other side's, and one that was under way.
+pub(crate) fn disk_wait(commit_time: Duration) -> Duration {
+    (3 * commit_time).min(LONGEST_DISK_WAIT)
+}
+
 /// A leader that has not reached a quorum for this long stops reporting itself as the leader.
-pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) fn quorum_timeout(lease: Duration, commit_time: Duration) -> Duration {
+    lease + Duration::from_millis(750) + disk_wait(commit_time)
+}
 
 #[derive(Clone, Copy, Debug)]
 struct ContactState {
@@ -26,6 +36,8 @@ struct ContactState {
     vote: Vote,
     leads: bool,
     since_quorum: Option<Duration>,
+    quorum_timeout: Duration,
+    asked_to_vote: Option<Instant>,
 }
 
 /// Written by the Raft service and the metrics task, and read for elections.
@@ -40,6 +52,8 @@ impl LeaderContact {
             vote,
             leads: false,
             since_quorum: None,
+            quorum_timeout: Duration::ZERO,
+            asked_to_vote: None,
         }))
     }
 
@@ -51,8 +65,18 @@ impl LeaderContact {
         }
     }
 
-    pub(crate) fn record_metrics(&self, metrics: &Metrics, now: Instant) {
+    pub(crate) fn record_vote_request(&self, now: Instant) {
+        self.0.lock().asked_to_vote = Some(now);
+    }
+
+    /// When another node's election was last seen.
+    pub(crate) fn asked_to_vote(&self) -> Option<Instant> {
+        self.0.lock().asked_to_vote
+    }
+
+    pub(crate) fn record_metrics(&self, metrics: &Metrics, quorum_timeout: Duration, now: Instant) {
         let mut seen = self.0.lock();
+        seen.quorum_timeout = quorum_timeout;
         seen.reported_at = now;
         seen.vote = metrics.vote;
         seen.leads = metrics.state == ServerState::Leader;
@@ -81,14 +105,14 @@ impl LeaderContact {
     pub(crate) fn leads(&self, now: Instant) -> bool {
         let seen = *self.0.lock();
         let silent = now.saturating_duration_since(seen.reported_at);
-        seen.leads && seen.since_quorum.is_some_and(|since| since + silent < QUORUM_TIMEOUT)
+        seen.leads && seen.since_quorum.is_some_and(|since| since + silent < seen.quorum_timeout)
     }
 }
 
-pub(crate) fn leadership(metrics: &Metrics) -> Leadership {
+pub(crate) fn leadership(metrics: &Metrics, quorum_timeout: Duration) -> Leadership {
     let leads = metrics.state == ServerState::Leader;
     let alone =
-        leads && metrics.millis_since_quorum_ack.is_none_or(|ms| Duration::from_millis(ms) >= QUORUM_TIMEOUT);
+        leads && metrics.millis_since_quorum_ack.is_none_or(|ms| Duration::from_millis(ms) >= quorum_timeout);
     // A new leader begins its term with an entry of its own; once that is applied, everything before it is.
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
     Leadership {
@@ -101,6 +125,8 @@ pub(crate) fn leadership(metrics: &Metrics) -> Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(1);
 
     fn report(state: ServerState, since_quorum: Option<u64>) -> Metrics {
         let mut metrics = Metrics::new_initial(1);
@@ -115,23 +141,26 @@ mod tests {
     #[test]
     fn a_leader_counts_once_it_has_applied_an_entry_of_its_term() {
         let mut metrics = report(ServerState::Leader, Some(0));
-        assert!(!leadership(&metrics).is_me);
+        assert!(!leadership(&metrics, TIMEOUT).is_me);
         metrics.last_applied = Some(openraft::LogId::new(openraft::CommittedLeaderId::new(2, 1), 9));
-        assert!(!leadership(&metrics).is_me);
+        assert!(!leadership(&metrics, TIMEOUT).is_me);
         metrics.last_applied = Some(openraft::LogId::new(openraft::CommittedLeaderId::new(3, 1), 10));
-        assert_eq!(leadership(&metrics), Leadership { leader: Some(NodeId(1)), term: 3, is_me: true });
+        assert_eq!(
+            leadership(&metrics, TIMEOUT),
+            Leadership { leader: Some(NodeId(1)), term: 3, is_me: true }
+        );
         metrics.millis_since_quorum_ack = Some(1000);
-        assert_eq!(leadership(&metrics), Leadership { leader: None, term: 3, is_me: false });
+        assert_eq!(leadership(&metrics, TIMEOUT), Leadership { leader: None, term: 3, is_me: false });
     }
 
     #[test]
     fn a_leader_that_waits_for_its_disk_leads_for_a_while() {
         let start = Instant::now();
         let contact = LeaderContact::new(start);
-        contact.record_metrics(&report(ServerState::Leader, Some(100)), start);
+        contact.record_metrics(&report(ServerState::Leader, Some(100)), TIMEOUT, start);
         assert!(contact.leads(start + Duration::from_millis(899)));
         assert!(!contact.leads(start + Duration::from_millis(900)));
-        contact.record_metrics(&report(ServerState::Follower, None), start);
+        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
         assert!(!contact.leads(start));
     }
 
@@ -139,7 +168,7 @@ mod tests {
     fn a_deposed_leader_is_not_heard() {
         let start = Instant::now();
         let contact = LeaderContact::new(start);
-        contact.record_metrics(&report(ServerState::Follower, None), start);
+        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
         let later = start + Duration::from_millis(5);
         contact.record_request(&Vote::new_committed(2, 2), later);
         assert_eq!(contact.last_contact(), start);
@@ -154,7 +183,7 @@ mod tests {
         assert_eq!(contact.would_vote(true, lease, start + lease / 2), Poll::No);
         assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Yes);
         assert_eq!(contact.would_vote(false, lease, start + lease), Poll::No);
-        contact.record_metrics(&report(ServerState::Leader, Some(0)), start);
+        contact.record_metrics(&report(ServerState::Leader, Some(0)), TIMEOUT, start);
         assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Leading);
     }
 }

@@ -29,6 +29,7 @@ mod network;
 mod rejoin;
 mod replies;
 mod rollback;
+mod runtime;
 mod services;
 mod state;
 mod store;

@@ -124,8 +124,8 @@ impl RaftNetwork<Types> for RaftLink {
         reply.map_err(|error| RemoteError::new(self.target, RaftError::APIError(error)).into())
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteReply, RaftCallError> {
-        self.ask(&RaftRequest::Vote(rpc), RPCTypes::Vote, option.hard_ttl()).await
+    async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteReply, RaftCallError> {
+        self.ask(&RaftRequest::Vote(rpc), RPCTypes::Vote, crate::runtime::VOTE_DEADLINE).await
     }
 
     fn backoff(&self) -> Backoff {

@@ -42,6 +42,7 @@ impl Handler for RaftService {
                 Ok(encode(&reply))
             }
             RaftRequest::Vote(rpc) => {
+                self.contact.record_vote_request(Instant::now());
                 let reply = self.raft.vote(rpc).await.map_err(|e| fault(&e))?;
                 Ok(encode(&reply))
             }

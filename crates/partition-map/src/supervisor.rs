@@ -5,7 +5,7 @@ use crate::MapConfig;
 use crate::StartError;
 use crate::batch::Batcher;
 use crate::bootstrap;
-use crate::contact::{LeaderContact, Leadership, leadership};
+use crate::contact::{LeaderContact, Leadership, leadership, quorum_timeout};
 use crate::election::{self, Campaign};
 use crate::members::{MembershipManager, RemovalRequests};
 use crate::network::Network;
@@ -18,7 +18,7 @@ use crate::store::{LogStore, MapStateMachine, PublishedMap, Store};
 use crate::types::{Metrics, Raft};
 use futures::future::BoxFuture;
 use openraft::ServerState;
-use quorate_model::{NodeId, PartitionMap};
+use quorate_model::PartitionMap;
 use quorate_transport::{PeerNetwork, Service};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -108,7 +108,7 @@ impl RaftSupervisor {
             };
             let mut tasks = JoinSet::new();
             tasks.spawn(batching);
-            tasks.spawn(observe(raft.metrics(), contact, leadership, config.node));
+            tasks.spawn(observe(raft.metrics(), contact, leadership, config.clone(), log.clone()));
             tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat()));
             tasks.spawn(election::run(campaign));
             tasks.spawn(bootstrap::create_group(
@@ -330,13 +330,16 @@ async fn observe(
     mut metrics: watch::Receiver<Metrics>,
     contact: Arc<LeaderContact>,
     leader: watch::Sender<Leadership>,
-    node: NodeId,
+    config: MapConfig,
+    log: LogStore,
 ) {
+    let node = config.node;
     loop {
         let (next, stopped) = {
-            let seen = metrics.borrow_and_update();
-            contact.record_metrics(&seen, Instant::now());
-            (leadership(&seen), seen.running_state.is_err())
+            let (seen, limit) =
+                (metrics.borrow_and_update(), quorum_timeout(config.lease(), log.commit_time()));
+            contact.record_metrics(&seen, limit, Instant::now());
+            (leadership(&seen, limit), seen.running_state.is_err())
         };
         let next = if stopped { Leadership { term: next.term, ..Leadership::default() } } else { next };
         leader.send_if_modified(|current| {

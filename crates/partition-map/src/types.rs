@@ -14,6 +14,7 @@ openraft::declare_raft_types!(
         Node = EmptyNode,
         Entry = openraft::Entry<Types>,
         SnapshotData = Cursor<Vec<u8>>,
+        AsyncRuntime = crate::runtime::RaftRuntime,
 );
 
 pub(crate) type LogId = openraft::LogId<u64>;

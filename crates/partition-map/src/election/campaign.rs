@@ -1,7 +1,8 @@
 //! The task that polls the voters and starts elections.
 
-use super::schedule::{ElectionTimes, Schedule};
-use crate::contact::LeaderContact;
+use super::schedule::{Backoff, ElectionTimes, Schedule};
+use crate::contact::{LeaderContact, disk_wait};
+use crate::runtime::VOTE_DEADLINE;
 use crate::store::LogStore;
 use crate::types::{Metrics, Raft};
 use crate::wire::{MapRequest, MapResponse, Poll};
@@ -17,8 +18,6 @@ use tokio::time::{Duration, Instant, sleep_until, timeout, timeout_at};
 
 /// The limit of the first poll, and how long a willing majority waits for the leader to object.
 const POLL_TIMEOUT: Duration = Duration::from_millis(60);
-/// How long an election may take before the next attempt.
-const ELECTION_TIME: Duration = Duration::from_millis(150);
 /// How often a leader or learner checks whether its role has changed.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,34 +43,36 @@ pub(crate) async fn run(campaign: Campaign) {
     let mut stopping = metrics.clone();
     let mut lost_at: Option<Instant> = None;
     let mut last_attempt = None;
-    let mut poll_timeout = POLL_TIMEOUT;
+    let (mut poll_timeout, mut backoff) = (POLL_TIMEOUT, Backoff::default());
     loop {
         let now = Instant::now();
         let last_contact = campaign.contact.last_contact();
         // Later contact with the leader cancels a lost connection.
         lost_at = lost_at.filter(|at| *at >= last_contact);
-        let wake = {
+        let times = {
             let seen = metrics.borrow();
-            match campaign.rank(&seen) {
-                Some((rank, candidates)) => campaign.schedule.due(ElectionTimes {
-                    last_contact,
-                    leader_lost: lost_at.is_some(),
-                    rank,
-                    candidates,
-                    last_attempt,
-                }),
-                None => now + IDLE_INTERVAL,
-            }
+            let factor = backoff.factor(seen.current_term, now);
+            campaign.rank(&seen).map(|(rank, candidates)| ElectionTimes {
+                last_contact,
+                leader_lost: lost_at.is_some(),
+                rank,
+                candidates,
+                last_attempt,
+                asked_to_vote: campaign.contact.asked_to_vote(),
+                factor,
+                disk_wait: disk_wait(campaign.store.commit_time()),
+            })
         };
-        if wake <= now {
-            // Round trips may be slower than the last poll allowed. Raft's own requests time out after one lease.
+        let wake = times.map_or(now + IDLE_INTERVAL, |times| campaign.schedule.due(times));
+        if let Some(times) = times.filter(|_| wake <= now) {
+            // Round trips may be slower than the last poll allowed.
             poll_timeout = match last_attempt {
                 Some(at) if at > last_contact => {
                     (poll_timeout * 2).min(campaign.schedule.lease).max(POLL_TIMEOUT)
                 }
                 _ => POLL_TIMEOUT,
             };
-            last_attempt = Some(campaign.attempt(&mut metrics, poll_timeout).await);
+            last_attempt = Some(campaign.attempt(&mut metrics, poll_timeout, times).await);
             continue;
         }
         tokio::select! {
@@ -105,27 +106,46 @@ impl Campaign {
 
     /// Polls the voters and starts an election if a majority agrees. Returns the time at which the attempt
     /// ended.
-    async fn attempt(&self, metrics: &mut watch::Receiver<Metrics>, poll_timeout: Duration) -> Instant {
-        let (leader, configs) = {
+    async fn attempt(
+        &self,
+        metrics: &mut watch::Receiver<Metrics>,
+        poll_timeout: Duration,
+        times: ElectionTimes,
+    ) -> Instant {
+        let (leader, term, configs) = {
             let seen = metrics.borrow_and_update();
-            (seen.current_leader, seen.membership_config.membership().get_joint_config().clone())
+            (
+                seen.current_leader,
+                seen.current_term,
+                seen.membership_config.membership().get_joint_config().clone(),
+            )
         };
-        let before = self.contact.last_contact();
-        // A leader, possibly this node, may have been elected during the poll.
-        if !self.poll(leader, &configs, poll_timeout).await || self.contact.last_contact() > before {
+        let activity = || (self.contact.last_contact(), self.contact.asked_to_vote());
+        let before = activity();
+        // An election, possibly of this node, may have begun or ended during the poll.
+        if !self.poll(leader, &configs, poll_timeout, times.factor).await || activity() != before {
             return Instant::now();
         }
         tracing::info!(node = %self.node, former = ?leader, "the map's leader is unreachable; starting an election");
         if self.raft.trigger().elect().await.is_ok() {
             let decided = |m: &Metrics| m.current_leader.is_some() && m.current_leader != leader;
-            let _ = timeout(ELECTION_TIME, metrics.wait_for(decided)).await;
+            // Storing its own vote tells this node how slow disks are now.
+            let _ = timeout(VOTE_DEADLINE, metrics.wait_for(|m| m.current_term > term)).await;
+            let times = ElectionTimes { disk_wait: disk_wait(self.store.commit_time()), ..times };
+            let _ = timeout(times.election_time(), metrics.wait_for(decided)).await;
         }
         Instant::now()
     }
 
     /// Whether a majority (of each configuration in force) would vote for this node, and no leader objects.
-    async fn poll(&self, leader: Option<u64>, configs: &[BTreeSet<u64>], limit: Duration) -> bool {
-        let begun = Instant::now();
+    async fn poll(
+        &self,
+        leader: Option<u64>,
+        configs: &[BTreeSet<u64>],
+        limit: Duration,
+        factor: u32,
+    ) -> bool {
+        let (begun, limit) = (Instant::now(), limit * factor);
         let question = encode(&MapRequest::WouldVote { last: self.store.last() });
         let others = configs.iter().flatten().copied().filter(|id| *id != self.node.0);
         let others: BTreeSet<u64> = others.collect();
@@ -142,7 +162,7 @@ impl Campaign {
             configs.iter().all(|config| config.intersection(willing).count() * 2 > config.len())
         };
         while leader_pending || !enough(&willing) {
-            let deadline = begun + if enough(&willing) { POLL_TIMEOUT } else { limit };
+            let deadline = begun + if enough(&willing) { POLL_TIMEOUT * factor } else { limit };
             let Ok(Some((id, answer))) = timeout_at(deadline, asked.next()).await else { break };
             leader_pending &= leader != Some(id);
             match answer.ok().and_then(|body| decode(&body).ok()) {

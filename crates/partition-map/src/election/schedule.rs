@@ -1,5 +1,6 @@
 //! When to start an election. Pure.
 
+use std::collections::VecDeque;
 use tokio::time::{Duration, Instant};
 
 /// Each voter uses its own clock, and Raft timestamps a request some time after it arrives.
@@ -8,6 +9,31 @@ const LEASE_MARGIN: Duration = Duration::from_millis(10);
 const LOST_STEP: Duration = Duration::from_millis(40);
 /// The pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long an election takes on an idle machine with a fast disk, at most.
+const ELECTION_TIME: Duration = Duration::from_millis(150);
+/// Within this time, each term after the first [`FREE_TERMS`] doubles the waits.
+const BACKOFF_WINDOW: Duration = Duration::from_secs(30);
+const FREE_TERMS: usize = 2;
+const MAX_DOUBLINGS: usize = 4;
+
+/// Stretches the waits while terms follow each other quickly, as on machines that answer late.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    term: Option<u64>,
+    /// When the latest terms began.
+    began: VecDeque<Instant>,
+}
+
+impl Backoff {
+    pub(crate) fn factor(&mut self, term: u64, now: Instant) -> u32 {
+        if self.term.replace(term).is_some_and(|known| known != term) {
+            self.began.push_front(now);
+            self.began.truncate(FREE_TERMS + MAX_DOUBLINGS);
+        }
+        self.began.retain(|at| now < *at + BACKOFF_WINDOW);
+        1 << self.began.len().saturating_sub(FREE_TERMS)
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
@@ -28,6 +54,19 @@ pub(crate) struct ElectionTimes {
     /// The number of those voters.
     pub(crate) candidates: u32,
     pub(crate) last_attempt: Option<Instant>,
+    /// When another candidate last asked for this node's vote.
+    pub(crate) asked_to_vote: Option<Instant>,
+    /// See [`Backoff`].
+    pub(crate) factor: u32,
+    /// See [`crate::contact::disk_wait`].
+    pub(crate) disk_wait: Duration,
+}
+
+impl ElectionTimes {
+    /// How long an election is left to run before another one begins.
+    pub(crate) fn election_time(&self) -> Duration {
+        ELECTION_TIME * self.factor + self.disk_wait
+    }
 }
 
 impl Schedule {
@@ -37,13 +76,14 @@ impl Schedule {
             self.lease + LEASE_MARGIN + LOST_STEP * now.rank
         } else {
             let span = self.max.saturating_sub(self.min);
-            (self.min + span * now.rank / now.candidates.max(1)).max(self.lease + LEASE_MARGIN)
+            let backoff = ELECTION_TIME * (now.factor - 1);
+            (self.min + span * now.rank / now.candidates.max(1)).max(self.lease + LEASE_MARGIN) + backoff
         };
-        let due = now.last_contact + silence;
-        match now.last_attempt {
-            Some(attempt) => due.max(attempt + RETRY_PAUSE + LOST_STEP * now.rank),
-            None => due,
-        }
+        let others_end =
+            now.asked_to_vote.filter(|at| *at > now.last_contact).map(|at| at + now.election_time());
+        let pause = (RETRY_PAUSE + LOST_STEP * now.rank) * now.factor;
+        let retry = now.last_attempt.max(others_end).map(|ended| ended + pause);
+        retry.into_iter().fold(now.last_contact + silence, Instant::max)
     }
 }
 
@@ -55,12 +95,25 @@ mod tests {
         Duration::from_millis(n)
     }
 
+    fn calm(last_contact: Instant) -> ElectionTimes {
+        let (leader_lost, rank, last_attempt, asked_to_vote, disk_wait) = Default::default();
+        ElectionTimes {
+            last_contact,
+            leader_lost,
+            rank,
+            candidates: 2,
+            last_attempt,
+            asked_to_vote,
+            factor: 1,
+            disk_wait,
+        }
+    }
+
     #[test]
     fn candidates_are_staggered_and_wait_for_the_lease() {
         let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
         let last_contact = Instant::now();
-        let base =
-            ElectionTimes { last_contact, leader_lost: false, rank: 0, candidates: 2, last_attempt: None };
+        let base = calm(last_contact);
         assert_eq!(schedule.due(base) - last_contact, ms(260));
         assert_eq!(schedule.due(ElectionTimes { rank: 1, ..base }) - last_contact, ms(375));
         let lost = ElectionTimes { leader_lost: true, ..base };
@@ -73,13 +126,21 @@ mod tests {
         let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
         let last_contact = Instant::now();
         let attempt = last_contact + ms(400);
-        let now = ElectionTimes {
-            last_contact,
-            leader_lost: true,
-            rank: 1,
-            candidates: 2,
-            last_attempt: Some(attempt),
-        };
+        let now =
+            ElectionTimes { leader_lost: true, rank: 1, last_attempt: Some(attempt), ..calm(last_contact) };
         assert_eq!(schedule.due(now) - attempt, ms(90));
+        assert_eq!(schedule.due(ElectionTimes { factor: 4, ..now }) - attempt, ms(360));
+        let asked = ElectionTimes { asked_to_vote: Some(attempt), disk_wait: ms(900), ..now };
+        assert_eq!(schedule.due(asked) - attempt, ms(150 + 900 + 90), "the other's election goes first");
+    }
+
+    #[test]
+    fn quick_terms_double_the_waits_for_a_while() {
+        let (mut backoff, now) = (Backoff::default(), Instant::now());
+        assert_eq!(
+            [1, 1, 2, 3, 4, 5, 6, 7, 8].map(|term| backoff.factor(term, now)),
+            [1, 1, 1, 1, 2, 4, 8, 16, 16]
+        );
+        assert_eq!(backoff.factor(8, now + BACKOFF_WINDOW), 1);
     }
 }

@@ -47,6 +47,10 @@ impl LogStore {
         self.log.lock().last()
     }
 
+    pub(crate) fn commit_time(&self) -> std::time::Duration {
+        self.writer.commit_time()
+    }
+
     pub(crate) fn incarnation(&self) -> Option<u64> {
         self.log.lock().incarnation
     }

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Duration, Instant};
 
 /// Jobs that may wait; Raft itself waits for each append, so there are only ever a few.
 const QUEUE_JOBS: usize = 256;
@@ -36,12 +37,13 @@ pub(crate) struct StoreWriter {
     jobs: mpsc::Sender<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
     failure: watch::Sender<Option<String>>,
+    commit_time: Arc<Mutex<Duration>>,
 }
 
 impl StoreWriter {
     pub(crate) fn start(disk: MapFile) -> Result<StoreWriter, DiskError> {
         let (writer, queue) = StoreWriter::new();
-        let writing = run(Medium::File(disk), queue, writer.committed.clone(), writer.failure.clone());
+        let writing = writer.run(Medium::File(disk), queue);
         // A dedicated thread, so that a slow flush blocks no task.
         let thread = std::thread::Builder::new().name("map-log".to_owned());
         thread.spawn(move || futures::executor::block_on(writing))?;
@@ -51,13 +53,24 @@ impl StoreWriter {
     /// Must be called on a runtime.
     pub(crate) fn start_in_memory(disk: MemoryDisk) -> StoreWriter {
         let (writer, queue) = StoreWriter::new();
-        tokio::spawn(run(Medium::Memory(disk), queue, writer.committed.clone(), writer.failure.clone()));
+        tokio::spawn(writer.run(Medium::Memory(disk), queue));
         writer
     }
 
     fn new() -> (StoreWriter, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUE_JOBS);
-        (StoreWriter { jobs, committed: Arc::default(), failure: watch::Sender::default() }, queue)
+        let (committed, failure, commit_time) = Default::default();
+        (StoreWriter { jobs, committed, failure, commit_time }, queue)
+    }
+
+    /// Holds no sender, so it ends with the last writer.
+    fn run(&self, disk: Medium, queue: mpsc::Receiver<Job>) -> impl Future<Output = ()> + use<> {
+        run(disk, queue, self.committed.clone(), self.failure.clone(), self.commit_time.clone())
+    }
+
+    /// How long the latest transactions took. A slow one counts half as much after each further one.
+    pub(crate) fn commit_time(&self) -> Duration {
+        *self.commit_time.lock()
     }
 
     /// Queues the entries. Raft is notified when they are durable.
@@ -136,6 +149,7 @@ async fn run(
     mut queue: mpsc::Receiver<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
     failure: watch::Sender<Option<String>>,
+    commit_time: Arc<Mutex<Duration>>,
 ) {
     let mut failed: Option<String> = None;
     while let Some(first) = queue.recv().await {
@@ -146,6 +160,7 @@ async fn run(
         }
         let latest = committed.lock().take().map(DiskWrite::Committed);
         let changes = jobs.iter().filter_map(|job| job.change.as_ref()).chain(latest.as_ref());
+        let began = Instant::now();
         if failed.is_none()
             && let Err(error) = disk.commit(changes).await
         {
@@ -153,6 +168,8 @@ async fn run(
             failed = Some(error.to_string());
             failure.send_replace(failed.clone());
         }
+        let before = *commit_time.lock();
+        *commit_time.lock() = began.elapsed().max(before / 2);
         let mut closing = None;
         for job in jobs {
             match job.done {
