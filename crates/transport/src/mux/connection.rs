@@ -22,6 +22,9 @@ use tokio_rustls::TlsStream;
 
 /// Bytes per stream and direction that may be in flight or unread.
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
+/// The window of a stream whose writer has asked for more with an empty update, which release 0.8 ignores. It carries
+/// 500 MB/s at a round trip of 2 ms.
+pub(super) const WIDE_WINDOW_BYTES: usize = 1024 * 1024;
 /// The receiver sends a window update after consuming this much.
 const GRANT_BYTES: usize = WINDOW_BYTES / 2;
 const IN_BYTES: usize = 128 * 1024;
@@ -62,6 +65,12 @@ struct StreamState {
     ungranted: usize,
     /// Bytes that the peer will still accept.
     credit: usize,
+    /// The window for what the peer sends.
+    window: usize,
+    /// The writer has asked for a wide window since it last had credit.
+    has_asked: bool,
+    /// The reader has taken enough for a window update.
+    has_read: bool,
     their_end: Option<End>,
     our_end: bool,
     reader: Option<Waker>,
@@ -87,6 +96,9 @@ impl StreamState {
             taken: 0,
             ungranted: 0,
             credit: WINDOW_BYTES,
+            window: WINDOW_BYTES,
+            has_asked: false,
+            has_read: false,
             their_end: None,
             our_end: false,
             reader: None,
@@ -157,13 +169,13 @@ impl Connection {
             if half.taken == half.input.len() {
                 // An idle stream holds no buffer.
                 (half.input, half.taken) = (Vec::new(), 0);
-            } else if half.taken >= GRANT_BYTES {
+            } else if half.taken >= half.window / 2 {
                 half.input.drain(..half.taken);
                 half.taken = 0;
             }
             if half.ungranted >= GRANT_BYTES && half.their_end.is_none() && broken.is_none() {
                 out.push(id, Frame::Window(half.ungranted as u32));
-                half.ungranted = 0;
+                (half.ungranted, half.has_read) = (0, true);
                 inner.request_send();
             }
             return Poll::Ready(Ok(()));
@@ -198,8 +210,13 @@ impl Connection {
         let bytes = buf.len().min(half.credit).min(MAX_DATA_BYTES);
         if bytes == 0 && !buf.is_empty() {
             register(&mut half.writer, cx);
+            if !std::mem::replace(&mut half.has_asked, true) {
+                out.push(id, Frame::Window(0));
+                inner.request_send();
+            }
             return Poll::Pending;
         }
+        half.has_asked = false;
         half.credit -= bytes;
         out.push(id, Frame::Data(&buf[..bytes]));
         inner.request_send();
@@ -359,15 +376,22 @@ impl Inner {
                 Frame::Open { .. } => {}
                 Frame::Data(bytes) => {
                     let waiting = half.input.len() - half.taken;
-                    if half.their_end.is_some() || waiting + half.ungranted + bytes.len() > WINDOW_BYTES {
+                    if half.their_end.is_some() || waiting + half.ungranted + bytes.len() > half.window {
                         return Err(malformed("more data than was granted"));
                     }
                     half.input.extend_from_slice(bytes);
                     wake.extend(half.reader.take());
                 }
+                // A reader that has taken nothing yet would only buffer more.
+                Frame::Window(0) if half.has_read => {
+                    let more = WIDE_WINDOW_BYTES - std::mem::replace(&mut half.window, WIDE_WINDOW_BYTES);
+                    if more > 0 {
+                        out.push(id, Frame::Window(more as u32));
+                    }
+                }
                 Frame::Window(grant) => {
                     half.credit = half.credit.saturating_add(grant as usize);
-                    if half.credit > WINDOW_BYTES {
+                    if half.credit > WIDE_WINDOW_BYTES {
                         return Err(malformed("a larger window than there is"));
                     }
                     wake.extend(half.writer.take());
