@@ -101,6 +101,15 @@ groups:
         annotations:
           summary: "{{ $labels.server }}.{{ $labels.database }} has transaction ids older than a billion"
           action: "End old transactions, and VACUUM FREEZE"
+      - alert: QuorateReplayBehind
+        expr: >-
+          max by (job, server, database) (quorate_replica_replay_lag_seconds)
+          > max by (job, server, database) (quorate_database_recovery_time_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica of {{ $labels.server }}.{{ $labels.database }} needs longer than recovery_time to replay its WAL"
+          action: "SHOW REPLICAS"
       - alert: QuorateArchiveBehind
         expr: max by (job) (quorate_archive_lag_seconds) > 300
         for: 5m

@@ -31,4 +31,5 @@ pub struct Leader {
     pub node: Option<quorate_model::NodeId>,
     /// True while this node leads and has applied everything of earlier terms.
     pub is_me: bool,
+    pub term: u64,
 }

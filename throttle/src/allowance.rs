@@ -80,10 +80,15 @@ impl Allowance {
             objective.get(Term::ActiveStatements).into_iter().chain(is_narrowed.then_some(share)).min();
         self.lane.set_limits(terms.tenant, most.map(|most| (share as u32, most as u32)));
         self.writers.set_limits(terms.tenant, Some((PACED_WRITERS, PACED_WRITERS)));
-        self.log.set_rate(objective.get(Term::LogRate));
+        let replayed = terms.verdicts.iter().filter(|verdict| verdict.resource == Resource::ReplayLag);
+        let log_rate = replayed.map(|verdict| verdict.share).chain(objective.get(Term::LogRate)).min();
+        let was_slowed = self.log.rate().is_some();
+        self.log.set_rate(log_rate);
         self.output.set_rate(objective.get(Term::OutputRate));
         self.logins.set_rate(objective.get(Term::LoginsPerSecond));
-        let changed = self.mode.swap(mode as u8, Relaxed) != mode as u8 || state.terms.objective != objective;
+        let changed = self.mode.swap(mode as u8, Relaxed) != mode as u8
+            || state.terms.objective != objective
+            || was_slowed != log_rate.is_some();
         self.limited.store(!objective.is_empty() || !terms.verdicts.is_empty(), Relaxed);
         state.terms = terms;
         changed

@@ -26,10 +26,11 @@ impl RateBudget {
         RateBudget { per_second, burst: burst_ms * 1_000_000, paid_until, owed_until, total }
     }
 
-    /// A change of the rate forgives the debt.
+    /// A rate that is at least doubled forgives the debt. Smaller changes come every second while a replica lags.
     pub fn set_rate(&self, per_second: Option<u64>) {
         let per_second = per_second.unwrap_or(0);
-        if self.per_second.swap(per_second, Relaxed) != per_second {
+        let before = self.per_second.swap(per_second, Relaxed);
+        if before != per_second && (per_second == 0 || per_second / 2 >= before) {
             self.paid_until.store(0, Relaxed);
             self.owed_until.store(0, Relaxed);
         }

@@ -54,10 +54,12 @@ pub enum Resource {
     TransactionLog,
     TransactionLocks,
     SessionMemory,
+    /// Since 0.9.
+    ReplayLag,
 }
 
 impl Resource {
-    pub const ALL: [Resource; 16] = [
+    pub const ALL: [Resource; 17] = [
         Resource::DataSpace,
         Resource::LogSpace,
         Resource::LogWriteDelay,
@@ -74,6 +76,7 @@ impl Resource {
         Resource::TransactionLog,
         Resource::TransactionLocks,
         Resource::SessionMemory,
+        Resource::ReplayLag,
     ];
 
     /// The term of an objective that caps it. `None` for what only the machine has.
@@ -83,6 +86,7 @@ impl Resource {
             | Resource::LogSpace
             | Resource::LogWriteDelay
             | Resource::DataReadDelay
+            | Resource::ReplayLag
             | Resource::Memory => {
                 return None;
             }
@@ -118,6 +122,7 @@ impl Resource {
             Resource::TransactionLog => "transaction-log",
             Resource::TransactionLocks => "transaction-locks",
             Resource::SessionMemory => "session-memory",
+            Resource::ReplayLag => "replay-lag",
         }
     }
 
@@ -126,7 +131,7 @@ impl Resource {
         match self {
             Resource::DataSpace => 0,
             Resource::LogSpace | Resource::TransactionAge | Resource::TransactionLog => 1,
-            Resource::LogWriteDelay | Resource::LogRate => 2,
+            Resource::LogWriteDelay | Resource::LogRate | Resource::ReplayLag => 2,
             Resource::DataReadDelay | Resource::OutputRate => 3,
             Resource::Cpu => 4,
             Resource::DatabaseSize => 5,
@@ -147,6 +152,7 @@ impl Resource {
             | Resource::LogWriteDelay
             | Resource::DataReadDelay
             | Resource::LogRate
+            | Resource::ReplayLag
             | Resource::OutputRate => Unit::BytesPerSecond,
             Resource::Cpu => Unit::Cores,
             Resource::DatabaseSize
@@ -173,6 +179,7 @@ impl Resource {
             | Resource::DataReadDelay
             | Resource::Cpu
             | Resource::LogRate
+            | Resource::ReplayLag
             | Resource::OutputRate => "53000",
         }
     }

@@ -19,6 +19,7 @@ mod fair_queue;
 mod login_failures;
 mod login_rate;
 pub mod process;
+pub mod replay;
 mod verdict;
 mod workers;
 

@@ -111,6 +111,11 @@ impl Verdict {
                 format!("out of memory: a session of {database} used more than {share}")
             }
             Resource::LogRate => format!("writes of {database} are slowed to {share} of log"),
+            Resource::ReplayLag => {
+                format!(
+                    "writes of {database} are slowed to {share} of WAL: its replica on {node} cannot keep up"
+                )
+            }
             Resource::OutputRate => format!("results of {database} are slowed to {share}"),
             Resource::TransactionAge => format!("a transaction of {database} was open for more than {share}"),
             Resource::TransactionLog => format!("a transaction of {database} wrote more than {share} of log"),

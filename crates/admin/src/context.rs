@@ -6,12 +6,14 @@ use crate::restart::{ProgramStatus, RestartRequest};
 use quorate_config::Config;
 use quorate_config::token::JoinToken;
 use quorate_governor::exchange::ThrottleReport;
+use quorate_model::parameters::Parameters;
 use quorate_model::{
     Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport, SqlError,
 };
 use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
+use quorate_reconfig_agent::instance::ParameterFault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -34,6 +36,8 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>>;
     /// The settings that replicas run with, from every node that answers within a short deadline.
     async fn capacities(&self) -> CapacityReports;
+    /// Asks this node's PostgreSQL whether it accepts the values.
+    async fn check_parameters(&self, values: &Parameters) -> Result<(), ParameterFault>;
     /// Like [`AdminContext::reports`], with an entry for each node that answers.
     async fn reports_by_node(&self) -> ReportsByNode;
     /// From every node that answers within a short deadline.

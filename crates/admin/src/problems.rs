@@ -6,13 +6,16 @@ use crate::inspection::NodePauses;
 use quorate_fleet::{Layout, follows};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::backups::ArchiveRecord;
+use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
     Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
-    ReplicaReport, ReplicaState,
+    ReplicaReport, ReplicaState, SettingOwner,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
-use quorate_throttle::Mode;
+use quorate_throttle::{Mode, Resource};
 use std::collections::BTreeMap;
+
+pub const SUSPENDED: &str = "failover is suspended; RESET failover ends that";
 
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,12 +174,55 @@ impl ClusterSurvey<'_> {
         {
             return Some(complaint(Severity::Degraded, "open", format!("{detail}; see SHOW BACKUPS")));
         }
-        doing.map(|doing| complaint(Severity::Note, "open", doing))
+        if let Some(lag) = self.replay_lag(database) {
+            return Some(lag);
+        }
+        let copying = database.learners().find_map(|id| self.reports.get(&id)?.progress());
+        let doing =
+            doing.map(|doing| doing + &copying.map(|progress| format!("; {progress}")).unwrap_or_default());
+        let rolled_back = self.map.rollbacks(database).into_keys().next();
+        let notes = doing
+            .or(rolled_back.map(|name| format!("a change of {name} was rolled back; see SHOW PARAMETERS")))
+            .or(self.own_suspension(database).then(|| SUSPENDED.to_owned()));
+        notes.map(|note| complaint(Severity::Note, "open", note))
+    }
+
+    /// Whether its failover is suspended, and not that of the whole cluster.
+    fn own_suspension(&self, database: &Database) -> bool {
+        self.map.is_failover_suspended(SettingOwner::Database(database))
+            && !self.map.is_failover_suspended(SettingOwner::Cluster)
+    }
+
+    fn replay_lag(&self, database: &Database) -> Option<Complaint> {
+        let voters = database.current.voters.iter().filter_map(|id| self.reports.get(id));
+        let limit_ms = self.map.limit_setting(database, &RECOVERY_TIME)? * 1_000;
+        if let Some(report) = voters
+            .max_by_key(|report| report.details.replay_lag_ms)
+            .filter(|r| r.details.replay_lag_ms > limit_ms)
+        {
+            let detail = format!(
+                "the copy on {} has {}, which is above recovery_time",
+                self.map.name_of(report.node),
+                report.progress()?
+            );
+            return Some(complaint(Severity::Degraded, "lagging", detail));
+        }
+        let mut verdicts = self
+            .throttles
+            .values()
+            .filter_map(|report| report.databases.get(&database.id))
+            .flat_map(|of| &of.verdicts);
+        verdicts
+            .find(|verdict| verdict.resource == Resource::ReplayLag)
+            .map(|verdict| complaint(Severity::Note, "slowed", verdict.message()))
     }
 
     fn why_closed(&self, database: &Database) -> String {
         if !self.has_majority {
             return "a majority of nodes, for a failover".to_owned();
+        }
+        if self.map.is_failover_suspended(SettingOwner::Database(database)) && database.primary().is_some() {
+            return format!("its primary, because {SUSPENDED}");
         }
         let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
         let name = self.map.full_name(database);
@@ -203,6 +249,8 @@ impl ClusterSurvey<'_> {
                 }
                 Some(run) => format!("the copy on {name} ({})", run.reason().unwrap_or(run.name())),
             };
+            let progress = self.reports.get(&id).and_then(ReplicaReport::progress);
+            let what = what + &progress.map(|progress| format!(": {progress}")).unwrap_or_default();
             let is_replaced = self.has_majority && self.map.drain_goal(replica.node).is_none();
             Some(match replica.state {
                 ReplicaState::Down { since_ms }

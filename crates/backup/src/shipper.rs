@@ -323,7 +323,7 @@ impl BranchState {
                     node.open_for_writing(record, self.key.1, &kept.instance, StoreLane::Urgent).await?;
                 none.insert(Archiver::new(
                     open.branch,
-                    &kept.instance.paths().data,
+                    &kept.instance.paths().wal(),
                     open.redo,
                     TimeDelta::zero(),
                 ))

@@ -47,6 +47,10 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// Absolute path of the directory for replicas and the partition map.
     pub data_dir: PathBuf,
+    /// Absolute path of a directory for the replicas' WAL, on a disk of its own. A replica's WAL moves there at its next
+    /// start. Unset, it stays where it is.
+    #[serde(default)]
+    pub wal_dir: Option<PathBuf>,
     /// Absolute path of the directory for Unix sockets. Keep it short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
     /// Absolute path of the directory with `ca.pem`, `node.pem` and `node.key`, issued by the cluster's CA. Changed
@@ -169,7 +173,8 @@ pub struct Timings {
     pub replace_after_s: u64,
     /// Milliseconds until an unhealthy voter is removed from its database's configuration.
     pub shrink_after_ms: u64,
-    /// Milliseconds of silence until a ring neighbour is suspected. At least 100.
+    /// Milliseconds of silence until a ring neighbour is suspected. At least 100. What it has above 300 is
+    /// added to the other limits of silence: those of the map's leader, of reports, of orders and of PostgreSQL.
     pub suspect_after_ms: u64,
     /// Milliseconds that a primary may return results without renewing its lease. 100 to 400.
     pub lease_ms: u64,
@@ -222,7 +227,7 @@ pub struct LimitsConfig {
     pub max_worker_processes: Option<u32>,
     /// Sizes an instance's lock table, as in PostgreSQL.
     pub max_locks_per_transaction: Option<u32>,
-    /// Shared buffers of one instance, MiB.
+    /// Shared buffers of an instance whose database has neither `shared_buffers` nor `memory`, MiB.
     pub shared_buffers_mib: u32,
     /// Threads that relay sessions; 0 means one per two processors.
     pub workers: usize,
@@ -240,7 +245,7 @@ impl Default for LimitsConfig {
             max_wal_senders: None,
             max_worker_processes: None,
             max_locks_per_transaction: None,
-            shared_buffers_mib: 64,
+            shared_buffers_mib: 128,
             workers: 0,
         }
     }
@@ -423,6 +428,7 @@ impl Config {
             self.cluster.is_some() == self.cluster_id().is_some(),
             "cluster: must be 32 hexadecimal digits",
         );
+        require(self.wal_dir.iter().all(|path| path.is_absolute()), "wal_dir: must be an absolute path");
         let tls = &self.tls;
         require(tls.certificate.is_some() == tls.key.is_some(), "tls: certificate and key go together");
         require(

@@ -50,7 +50,7 @@ pub fn leader(map: &MapHandle) -> watch::Receiver<Leader> {
 }
 
 fn to_leader(leadership: &quorate_partition_map::Leadership) -> Leader {
-    Leader { node: leadership.leader, is_me: leadership.is_me }
+    Leader { node: leadership.leader, is_me: leadership.is_me, term: leadership.term }
 }
 
 /// The proxy's gates, for the replica agent.
@@ -74,8 +74,9 @@ impl GateControl for GateBridge {
         self.gates.gate(database).close(reason);
     }
 
-    async fn park(&self, database: DatabaseId, drain: Duration) -> (u32, u32) {
-        let parked = self.gates.gate(database).drain(drain).await;
+    async fn park(&self, database: DatabaseId, drain: Duration, may_cut: bool) -> (u32, u32) {
+        let gate = self.gates.gate(database);
+        let parked = if may_cut { gate.drain(drain).await } else { gate.try_drain(drain).await };
         (parked.kept, parked.cut)
     }
 

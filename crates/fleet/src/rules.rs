@@ -89,6 +89,7 @@ impl Layout<'_> {
         let after = Promised {
             millicores: before.millicores + more.millicores,
             storage_bytes: before.storage_bytes.saturating_add(more.storage_bytes),
+            memory_bytes: before.memory_bytes.saturating_add(more.memory_bytes),
             session_memory_bytes: more.session_memory_bytes,
         };
         self.map.shortfall(self.nodes[node].id, before, after)
@@ -100,6 +101,7 @@ impl Layout<'_> {
         let without = Promised {
             millicores: all.millicores.saturating_sub(part.millicores),
             storage_bytes: all.storage_bytes.saturating_sub(part.storage_bytes),
+            memory_bytes: all.memory_bytes.saturating_sub(part.memory_bytes),
             ..all
         };
         without != all && self.map.shortfall(self.nodes[node].id, without, all).is_some()

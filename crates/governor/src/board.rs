@@ -207,7 +207,7 @@ impl Board {
         let judged = |entry: &Entry| Judged {
             tenant: entry.tenant.clone(),
             usage: entry.usage.clone(),
-            log_position: None,
+            ..Judged::default()
         };
         self.state.lock().entries.values().map(judged).collect()
     }

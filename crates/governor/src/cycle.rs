@@ -7,7 +7,6 @@ use super::machine::Readings;
 use super::records::{Attention, Condition, Judged, Ruling};
 use quorate_config::ThrottleConfig;
 use quorate_model::{DatabaseId, Term, Unit};
-use quorate_reconfig_agent::instance::InstanceLimits;
 use quorate_throttle::cycle::{Bearable, Pressure, ResourceCycle, TenantLoad, Thresholds};
 use quorate_throttle::{Level, Resource, Verdict};
 use std::collections::BTreeMap;
@@ -26,7 +25,6 @@ struct Mark {
 
 pub struct Cycle {
     config: ThrottleConfig,
-    log_space: Thresholds,
     machine: BTreeMap<Resource, (ResourceCycle, Option<Pressure>)>,
     /// The space for its log is each instance's own.
     logs: BTreeMap<DatabaseId, ResourceCycle>,
@@ -79,8 +77,14 @@ fn disk_thresholds(config: &ThrottleConfig, total_bytes: u64) -> Thresholds {
     Thresholds { soft: of(config.disk_soft_percent), hard: of(config.disk_hard_percent) }
 }
 
+/// For the WAL since the last checkpoint, which cannot be recycled.
+fn log_thresholds(budget_bytes: u64) -> Thresholds {
+    let hard = budget_bytes.max(2 * GB);
+    Thresholds { soft: hard / 5 * 4, hard }
+}
+
 impl Cycle {
-    pub fn new(config: &ThrottleConfig, limits: &InstanceLimits) -> Cycle {
+    pub fn new(config: &ThrottleConfig) -> Cycle {
         let resources = [
             Resource::DataSpace,
             Resource::LogWriteDelay,
@@ -88,13 +92,8 @@ impl Cycle {
             Resource::Cpu,
             Resource::Memory,
         ];
-        let mib = |value: u32| u64::from(value) << 20;
         Cycle {
             config: config.clone(),
-            log_space: Thresholds {
-                soft: 2 * mib(limits.max_wal_size_mib),
-                hard: mib(limits.max_slot_wal_keep_size_mib) / 5 * 4,
-            },
             machine: resources
                 .map(|resource| (resource, (ResourceCycle::new(resource, config.cycle_ms()), None)))
                 .into(),
@@ -224,7 +223,10 @@ impl Cycle {
                     .unwrap_or_else(|| ResourceCycle::new(Resource::LogSpace, config.cycle_ms()));
                 cycle.step(
                     now_ms,
-                    Pressure::of_excess(judged.usage.needed_log_bytes, self.log_space),
+                    Pressure::of_excess(
+                        judged.usage.needed_log_bytes,
+                        log_thresholds(judged.usage.log_budget_bytes),
+                    ),
                     &[load],
                 );
                 self.logs.insert(load.database, cycle);
@@ -272,7 +274,7 @@ mod tests {
 
     /// Thirty seconds in which database 1 works hard and 2 hardly. Returns the codes of each, and whether the node is busy.
     fn ruling(objective: Objective, readings: Readings, needed_log_bytes: u64) -> (Vec<(u64, u32)>, bool) {
-        let mut cycle = Cycle::new(&ThrottleConfig::default(), &InstanceLimits::default());
+        let mut cycle = Cycle::new(&ThrottleConfig::default());
         let mut step = |second: u64| {
             let judged = |(id, load): (u64, u64)| {
                 let total = second * load;
@@ -282,11 +284,12 @@ mod tests {
                     cpu_ms: total >> 16,
                     memory_bytes: 10 * load,
                     needed_log_bytes,
+                    log_budget_bytes: 100 * GB,
                     ..Usage::default()
                 };
                 let tenant =
                     Tenant { database: DatabaseId(id), objective, is_primary: true, ..Tenant::default() };
-                Judged { tenant, usage, log_position: Some(total) }
+                Judged { tenant, usage, log_position: Some(total), replay: None }
             };
             cycle.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))
         };
@@ -311,13 +314,14 @@ mod tests {
         assert_eq!(of(Readings { cpu_percent: Some(99), ..calm() }), (vec![(1, 65_536)], false));
         assert_eq!(of(Readings { late_ms: vec![150], ..calm() }), (vec![(1, 131_075)], true));
         assert_eq!(of(Readings { memory: Some((GB, 100 * GB)), ..calm() }), (vec![(1, 2 << 20)], true));
-        assert_eq!(ruling(promised, calm(), 1_100 << 20), (vec![(1, 1_025)], false));
+        assert_eq!(ruling(promised, calm(), 70 * GB), (vec![], false), "a slow checkpoint on a large disk");
+        assert_eq!(ruling(promised, calm(), 85 * GB), (vec![(1, 1_025)], false));
     }
 
     #[test]
     fn a_machine_without_objectives_may_be_slow() {
         let slow =
             Readings { flush_ms: vec![900], late_ms: vec![900], io_percent: Some(99), ..Readings::default() };
-        assert_eq!(ruling(Objective::default(), slow, 2 * GB), (vec![], false));
+        assert_eq!(ruling(Objective::default(), slow, 200 * GB), (vec![], false));
     }
 }

@@ -109,8 +109,10 @@ impl VerdictSender {
     /// Waits for no answer: what is lost is repeated at the next step.
     pub(super) fn send(&mut self, map: &PartitionMap, board: &Board) {
         let mut all: BTreeMap<NodeId, Vec<_>> = self.told.drain(..).map(|node| (node, Vec::new())).collect();
-        for (database, verdict) in
-            board.of_secondaries().into_iter().filter(|(_, verdict)| verdict.mode != Mode::None)
+        for (database, verdict) in board
+            .of_secondaries()
+            .into_iter()
+            .filter(|(_, verdict)| verdict.mode != Mode::None || verdict.resource == Resource::ReplayLag)
         {
             let primary =
                 map.databases.get(&database).and_then(|record| record.node_of(record.current.primary));

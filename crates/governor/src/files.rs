@@ -24,7 +24,7 @@ pub struct FileSizes {
 
 impl FileSizes {
     /// Blocking. Files that vanish meanwhile count as empty.
-    pub fn of(data: &Path) -> FileSizes {
+    pub fn of(data: &Path, wal: &Path) -> FileSizes {
         let base = data.join("base");
         let is_tenants = |entry: &fs::DirEntry| {
             entry.file_name().to_str().and_then(|name| name.parse().ok()) >= Some(FIRST_NORMAL_OID)
@@ -39,7 +39,7 @@ impl FileSizes {
                 .map(|entry| size(&base.join(entry.file_name()), 0))
                 .sum(),
             temp: size(&base.join(TEMP), 1),
-            log: size(&data.join("pg_wal"), 0),
+            log: size(wal, 0),
             spilling: entries(&base.join(TEMP)).filter_map(owner).collect(),
         }
     }

@@ -83,7 +83,10 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
 fn event(board: &Board, database: DatabaseId, verdict: &Verdict, kind: EventKind) -> Option<Command> {
     if verdict.level == Level::Soft
         && verdict.mode == Mode::None
-        && !matches!(verdict.resource, Resource::DatabaseSize | Resource::Memory | Resource::DataReadDelay)
+        && !matches!(
+            verdict.resource,
+            Resource::DatabaseSize | Resource::Memory | Resource::DataReadDelay | Resource::ReplayLag
+        )
     {
         return None;
     }

@@ -13,6 +13,7 @@ mod incidents;
 pub mod machine;
 mod records;
 mod relief;
+mod replay_lag;
 mod shares;
 mod victims;
 mod watcher;
@@ -30,7 +31,7 @@ use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, Term};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
-use quorate_reconfig_agent::instance::InstanceLimits;
+use quorate_throttle::replay::ReplayLoad;
 use quorate_transport::Peers;
 use records::{Judged, Tenant};
 use std::collections::BTreeMap;
@@ -49,7 +50,6 @@ const CATCHING_UP_BYTES: u64 = 16 << 20;
 pub struct GovernorParts {
     pub node: NodeId,
     pub config: ThrottleConfig,
-    pub limits: InstanceLimits,
     pub replicas_dir: PathBuf,
     pub map: MapHandle,
     pub peers: Arc<Peers>,
@@ -87,7 +87,8 @@ struct Governor {
 impl Governor {
     async fn run(mut self) {
         let sensors = Sensors::new(self.parts.replicas_dir.clone(), Arc::clone(&self.board));
-        let mut cycle = Cycle::new(&self.parts.config, &self.parts.limits);
+        let mut cycle = Cycle::new(&self.parts.config);
+        let mut replay = replay_lag::ReplayVerdicts::default();
         let mut sender = exchange::VerdictSender::new(Arc::clone(&self.parts.peers));
         let (mut map, began) = (self.parts.map.watch(), Instant::now());
         let mut next = began;
@@ -107,7 +108,10 @@ impl Governor {
             self.follow(&now);
             let readings = sensors.read().await;
             let judged = self.judged();
-            let ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
+            let mut ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
+            if replay_lag::is_supported(&now) {
+                ruling.verdicts.extend(replay.step(unix_ms(), &judged));
+            }
             next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
             self.board.post(ruling);
             sender.send(&now, &self.board);
@@ -128,6 +132,7 @@ impl Governor {
                 name,
                 objective,
                 is_primary,
+                replay_limit: replay_lag::limit(map, database, replica),
             })
         });
         let tenants: Vec<Tenant> = tenants.collect();
@@ -166,6 +171,14 @@ impl Governor {
             let is_current =
                 |report: &&ReplicaReport| report.lag_bytes < CATCHING_UP_BYTES && report.flush_lsn.0 > 0;
             judged.log_position = report.filter(is_current).map(|report| report.flush_lsn.0);
+            let replays = report.filter(|report| report.is_healthy() && report.streaming.is_some());
+            judged.replay =
+                replays.zip(judged.tenant.replay_limit).map(|(report, (limit_ms, is_new_copy))| ReplayLoad {
+                    lag_ms: report.details.replay_lag_ms,
+                    rate: report.details.replay_rate,
+                    limit_ms,
+                    is_new_copy,
+                });
         }
         judged
     }

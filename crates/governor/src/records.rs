@@ -1,6 +1,7 @@
 //! The values that pass between the watchers, the board and the cycle.
 
 use quorate_model::{DatabaseId, Objective, ReplicaId, ServerId};
+use quorate_throttle::replay::ReplayLoad;
 use quorate_throttle::{Level, Resource, Verdict};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,8 @@ pub struct Tenant {
     pub name: String,
     pub objective: Objective,
     pub is_primary: bool,
+    /// Of a replica that writers are slowed for: how long its backlog may take, and whether it is a new copy.
+    pub replay_limit: Option<(u64, bool)>,
 }
 
 /// What a watcher has measured. The first three only grow.
@@ -28,6 +31,8 @@ pub struct Usage {
     pub log_grows: bool,
     pub memory_bytes: u64,
     pub needed_log_bytes: u64,
+    /// The WAL that its disk has room for.
+    pub log_budget_bytes: u64,
     pub postmaster: Option<u32>,
     /// The tenant's own.
     pub backends: BTreeSet<u32>,
@@ -40,6 +45,7 @@ pub struct Judged {
     pub tenant: Tenant,
     pub usage: Usage,
     pub log_position: Option<u64>,
+    pub replay: Option<ReplayLoad>,
 }
 
 /// What the watchers must measure.

@@ -175,6 +175,13 @@ pub enum Command {
     Tenant(TenantCommand),
     /// Since 0.8.
     Backup(BackupCommand),
+    /// Since 0.9.
+    BeginPatientSwitchover {
+        database: DatabaseId,
+        to: Option<NodeId>,
+        options: crate::Extensible<crate::SwitchoverOptions>,
+        now_ms: u64,
+    },
 }
 
 /// A change of one database's record, compare-and-set on its version.

@@ -52,13 +52,17 @@ pub use map::PartitionMap;
 pub use node::NodeRecord;
 pub use nodes::{disk, fleet, node, roster};
 pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
-pub use operation::{Operation, OperationKind, OperationState, OperationStep};
+pub use operation::{Operation, OperationKind, OperationState, OperationStep, SwitchoverOptions};
 pub use position::{HistoryEntry, Position, Relation};
-pub use queries::{capacity, lookup, needs, postgres, promises, setting_values, unstored_end, upgrade};
+pub use queries::{
+    capacity, lookup, needs, parameters, postgres, promises, setting_values, unstored_end, upgrade,
+};
 pub use release::{Feature, Release};
 pub use replication::DatabaseTable;
 pub use replication::{configuration, database, epoch, lease, lsn, operation, position, report};
-pub use report::{GateReport, InstanceRole, ReplicaDetails, ReplicaReport, RunState};
+pub use report::{
+    CopyProgress, GateReport, InstanceRole, ParameterReport, ReplicaDetails, ReplicaReport, RunState,
+};
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};
 pub use setting_values::{SettingOwner, SettingValue};

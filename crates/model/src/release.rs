@@ -33,6 +33,10 @@ features! {
     ManyDatabases: 0, 6, replayed: true;
     /// Snapshots of named sections.
     SnapshotSections: 0, 9, replayed: false;
+    /// PostgreSQL's parameters for a cluster, a tier, a server or a database, and `memory`.
+    Parameters: 0, 9, replayed: false;
+    /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
+    FailoverSettings: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

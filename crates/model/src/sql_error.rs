@@ -67,6 +67,7 @@ codes! {
     "54000" TOO_LARGE too_large,
     "55000" WRONG_STATE wrong_state,
     "55006" IN_USE in_use,
+    "55P02" FIXED_PARAMETER fixed_parameter,
     "57014" CANCELLED cancelled,
     "57P01" SHUTDOWN shutdown,
     "57P02" CRASH crash,

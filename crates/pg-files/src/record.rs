@@ -46,7 +46,7 @@ impl BlockChange<'_> {
         !self.image.is_empty()
     }
 
-    /// The page after the change. `None` for a compressed image: instances do not enable `wal_compression`.
+    /// The page after the change. `None` for a compressed image.
     pub fn page(&self) -> Option<Vec<u8>> {
         let (head, tail) = self.image.split_at_checked(self.hole_at).filter(|_| !self.is_compressed)?;
         let hole = vec![0; (PAGE_BYTES as usize).checked_sub(self.image.len())?];
@@ -69,6 +69,11 @@ impl<'a> WalRecord<'a> {
     /// The rest of the segment is unused.
     pub fn is_segment_switch(&self) -> bool {
         self.manager == RM_XLOG && self.info == 0x40
+    }
+
+    /// Images of whole pages that were written without the buffer cache, as by `VACUUM FULL`.
+    pub fn is_new_page(&self) -> bool {
+        self.manager == RM_XLOG && self.info == 0xB0
     }
 
     pub fn is_commit(&self) -> bool {

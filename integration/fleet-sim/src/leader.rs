@@ -95,7 +95,7 @@ impl LeaderProcess {
     pub fn lead(&self) {
         if !self.leads.borrow().is_me {
             self.runtime.step();
-            self.leads.send_replace(Leader { node: Some(self.links.me), is_me: true });
+            self.leads.send_replace(Leader { node: Some(self.links.me), is_me: true, term: 1 });
         }
     }
 }

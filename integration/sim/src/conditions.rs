@@ -4,7 +4,7 @@ use crate::dice::SimRng;
 use crate::trace;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -67,14 +67,21 @@ struct Inner {
     pid: u32,
     /// The longest extra time of a flush, in milliseconds.
     slow_disks: BTreeMap<NodeId, u64>,
+    slow_replay: BTreeSet<NodeId>,
     /// Each fault with its start in simulated milliseconds.
     bad_disks: BTreeMap<NodeId, (DiskFault, u64)>,
 }
 
 impl Conditions {
     pub fn new(dice: SimRng, plant: Option<PlantedBug>) -> Conditions {
-        let inner =
-            Inner { dice, serial: 0, pid: 1000, slow_disks: BTreeMap::new(), bad_disks: BTreeMap::new() };
+        let inner = Inner {
+            dice,
+            serial: 0,
+            pid: 1000,
+            slow_disks: BTreeMap::new(),
+            slow_replay: BTreeSet::new(),
+            bad_disks: BTreeMap::new(),
+        };
         Conditions { plant, inner: Mutex::new(inner) }
     }
 
@@ -87,6 +94,19 @@ impl Conditions {
             Some(ms) => self.inner().slow_disks.insert(node, ms),
             None => self.inner().slow_disks.remove(&node),
         };
+    }
+
+    pub fn slow_replay(&self, node: NodeId, is_slow: bool) {
+        let nodes = &mut self.inner().slow_replay;
+        if is_slow {
+            nodes.insert(node)
+        } else {
+            nodes.remove(&node)
+        };
+    }
+
+    pub fn has_slow_replay(&self, node: NodeId) -> bool {
+        self.inner().slow_replay.contains(&node)
     }
 
     pub fn bad_disk(&self, node: NodeId, fault: Option<DiskFault>) {
@@ -105,8 +125,9 @@ impl Conditions {
         self.fault_of(node).is_some_and(|(fault, _)| fault == DiskFault::Full)
     }
 
-    pub fn clear_slow_disks(&self) {
+    pub fn clear_slowness(&self) {
         self.inner().slow_disks.clear();
+        self.inner().slow_replay.clear();
     }
 
     /// How long the next flush takes on that node.

@@ -256,6 +256,15 @@ impl Gate {
     /// For a switchover: sessions leave at the end of their transaction; those that have not after `drain` are cut.
     /// Afterwards the gate is held and has no sessions.
     pub async fn drain(&self, drain: Duration) -> DrainResult {
+        self.drain_or(drain, true).await
+    }
+
+    /// Like [`Gate::drain`], but opens again instead of cutting a session. `cut` then counts those that remained.
+    pub async fn try_drain(&self, drain: Duration) -> DrainResult {
+        self.drain_or(drain, false).await
+    }
+
+    async fn drain_or(&self, drain: Duration, may_cut: bool) -> DrainResult {
         let mut changes = self.changes.subscribe();
         {
             let mut inner = self.inner.lock();
@@ -272,6 +281,11 @@ impl Gate {
             let parked = DrainResult { kept: inner.released, cut: inner.sessions.len() as u32 };
             if inner.state != State::Draining {
                 // A concurrent state change takes precedence.
+                return parked;
+            }
+            if parked.cut > 0 && !may_cut {
+                inner.state = State::Open;
+                self.notify_sessions(inner);
                 return parked;
             }
             inner.state = State::Held;

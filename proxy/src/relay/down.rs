@@ -283,6 +283,10 @@ impl Relay {
                 if let Some(naming) = &mut self.pooling.names {
                     naming.complete(body.strip_suffix(b"\0").unwrap_or(body));
                 }
+                if body == b"ALTER SYSTEM\0" && self.role == RelaySide::Entry {
+                    self.down.insert(&alter_system_warning().bytes());
+                    return judged;
+                }
             }
             b'1' => {
                 self.parse_complete();
@@ -382,6 +386,14 @@ impl Relay {
         }
         judged
     }
+}
+
+/// From PostgreSQL 17 on, the instance refuses the statement itself.
+fn alter_system_warning() -> quorate_model::SqlError {
+    quorate_model::SqlError::warning(
+        "ALTER SYSTEM reaches no other replica, and is erased when this one restarts",
+    )
+    .hint("Use ALTER DATABASE server.database SET on the admin port.")
 }
 
 /// Whether an error reports a missing statement with a generated name.

@@ -7,8 +7,8 @@ use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
 use crate::decide::OrderError;
 use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
-use crate::tunnel::Route;
 use quorate_model::backups::RestoreSpec;
+use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
 use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
 use std::sync::Arc;
@@ -96,21 +96,25 @@ impl Agent {
             Err(OrderError::Promised { .. }) => return Ok(ReconcileResult::Continue),
             Err(error) => return Err(error.into()),
         }
-        let seeded = tokio::select! {
-            seeded = replica.instance.seed() => seeded,
-            () = self.superseded(replica.id, &route) => {
-                replica.downstream.cut().await;
-                return Ok(ReconcileResult::Continue);
-            }
-        };
-        if let Err(error) = seeded {
-            return self.handle_failed_start(replica, database, error);
+        let map = self.map();
+        let is_empty = creating
+            && !map.backups.restores.contains_key(&database.id)
+            && map.database_value(database.id, &TEMPLATE).is_none();
+        let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty);
+        match self.with_primary(replica, database, false, replica.instance.seed(rate)).await {
+            Some(Ok(())) => {}
+            Some(Err(error)) => return self.handle_failed_start(replica, database, error),
+            None => return Ok(ReconcileResult::Continue),
         }
-        replica.downstream.cut().await;
-        let Some(started) = self.start_while_wanted(replica).await else {
-            return Ok(ReconcileResult::Continue);
+        // It goes on receiving WAL while it replays that of the backup. Under another primary it starts without.
+        let mut start = std::pin::pin!(self.start_while_wanted(replica));
+        let started = match self.with_primary(replica, database, false, &mut start).await {
+            Some(started) => started,
+            None => start.await,
         };
+        let Some(started) = started else { return Ok(ReconcileResult::Continue) };
         if let Err(error) = started {
+            replica.downstream.cut().await;
             return self.handle_failed_start(replica, database, error);
         }
         replica.failed_starts.store(0, Ordering::Relaxed);
@@ -124,26 +128,43 @@ impl Agent {
         Ok(ReconcileResult::Continue)
     }
 
-    /// Returns when the map drops the replica or has another primary or term than `from`.
-    pub(super) async fn superseded(&self, id: ReplicaId, from: &Route) {
+    /// Runs `work`, and attaches the tunnel again whenever the primary of `source` is re-elected. `None`, with the tunnel
+    /// cut, if the map drops the replica or has another primary first.
+    pub(super) async fn with_primary<T>(
+        &self,
+        replica: &LocalReplica,
+        source: &Database,
+        is_rewind: bool,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut watch = self.0.watch.clone();
-        loop {
-            {
-                let map = watch.borrow_and_update();
-                let database = map.databases.on_node(self.0.node).find(|d| d.replicas.contains_key(&id));
-                let wanted = database.is_some_and(|d| {
-                    d.phase != Phase::Dropping
-                        && d.current.primary == from.primary
-                        && d.epoch.term() == from.epoch
-                });
-                if !wanted {
+        let is_same = |now: &&Database| {
+            now.phase != Phase::Dropping
+                && now.replicas.contains_key(&replica.id)
+                && (now.current.primary, now.primary_since) == (source.current.primary, source.primary_since)
+        };
+        let follow = async {
+            loop {
+                let map = watch.borrow_and_update().clone();
+                let Some(now) = map.databases.get(&source.id).filter(is_same) else { return };
+                // A refusal means that a newer term is promised, which the map will show.
+                let _ = match route(now) {
+                    Some(route) if is_rewind => replica.attach_rewind(route).await,
+                    Some(route) => replica.attach(route).await,
+                    None => Ok(()),
+                };
+                if watch.changed().await.is_err() {
                     return;
                 }
             }
-            if watch.changed().await.is_err() {
-                return;
-            }
+        };
+        tokio::select! {
+            biased;
+            done = work => return Some(done),
+            () = follow => {}
         }
+        replica.downstream.cut().await;
+        None
     }
 
     async fn bootstrap(

@@ -1,4 +1,4 @@
-//! A node's part in changing the cluster's settings. [`crate::decide::rollout`] decides the order.
+//! A node's part in changing settings that need a restart. [`crate::decide::rollout`] decides the order.
 
 use super::Agent;
 use super::host::HostError;
@@ -25,9 +25,14 @@ impl Agent {
         reports.collect()
     }
 
-    /// A new database begins with the cluster's values.
+    fn capacity_goal(&self, replica: &LocalReplica) -> Option<CapacityGoal> {
+        let map = self.map();
+        map.capacity_goal_of(map.databases.get(&replica.database)?)
+    }
+
+    /// A new database begins with the values that it is to have.
     pub(super) fn request_cluster_capacity(&self, replica: &LocalReplica) {
-        if let (Some(instance), Some(goal)) = (replica.instance.real(), self.map().capacity_goal()) {
+        if let (Some(instance), Some(goal)) = (replica.instance.real(), self.capacity_goal(replica)) {
             instance.request_capacity(goal.values);
         }
     }
@@ -43,8 +48,9 @@ impl Agent {
         let instance = replica.instance.real().ok_or("the replica has no settings")?;
         let mut watch = self.0.watch.clone();
         let same_map = watch.wait_for(|map| {
-            map.capacity_goal() == Some(order.goal)
-                && map.databases.get(&replica.database).is_some_and(|d| d.version == order.version)
+            let database = map.databases.get(&replica.database);
+            database
+                .is_some_and(|d| d.version == order.version && map.capacity_goal_of(d) == Some(order.goal))
         });
         let map = tokio::time::timeout(MAP_WAIT, same_map).await.map_err(|_| "the map has changed")??.clone();
         let database = &map.databases[&replica.database];
@@ -80,22 +86,23 @@ impl Agent {
         database: &Database,
         order: CapacityOrder,
     ) -> Result<(), HostError> {
-        if instance.capacity() == order.values {
+        let has_parameters = instance.parameter_report().pending.is_empty();
+        if instance.capacity() == order.values && has_parameters {
             return Ok(());
         }
         if !order.values.covers(instance.demanded_capacity().await?) {
             return Err("the standby has not replayed its primary's lower values yet".into());
         }
-        let stopped = self
-            .stop_standby(replica, database, StopMode::Fast, "it restarts with the cluster's settings")
-            .await?;
+        let stopped =
+            self.stop_standby(replica, database, StopMode::Fast, "it restarts with new settings").await?;
         instance.request_capacity(order.values);
         drop(stopped);
         let mut process = instance.process();
         let started = process
             .wait_for(|state| !matches!(state, PostmasterState::Down | PostmasterState::Starting { .. }));
         let state = tokio::time::timeout(START_WAIT, started).await??.clone();
-        if let PostmasterState::Exited { reason, .. } = state {
+        // The instance itself reports parameters that fail.
+        if let (PostmasterState::Exited { reason, .. }, true) = (state, has_parameters) {
             record_attempt(replica, order.goal, Err(reason));
         }
         Ok(())
@@ -111,7 +118,7 @@ impl Agent {
         let goal = replica.state().capacity.take_goal(was_primary);
         let (Some(goal), Some(instance)) = (goal, replica.instance.real()) else { return Ok(()) };
         let before = instance.capacity();
-        if before == goal.values || !before.covers(goal.values) || self.map().capacity_goal() != Some(goal) {
+        if before == goal.values || !before.covers(goal.values) || self.capacity_goal(replica) != Some(goal) {
             return Ok(());
         }
         let Err(error) = instance.restart_primary(goal.values).await else { return Ok(()) };
@@ -125,7 +132,7 @@ fn record_attempt(replica: &LocalReplica, goal: CapacityGoal, outcome: Result<()
     if let Err(error) = &outcome {
         tracing::error!(
             database = %replica.database, replica = %replica.id, values = %goal.values, error,
-            "PostgreSQL cannot start with the cluster's settings; hint: choose other values with ALTER CLUSTER"
+            "PostgreSQL cannot start with these settings; hint: choose other values"
         );
     }
     replica.state().capacity.tried = Some((goal, outcome));

@@ -14,8 +14,9 @@ pub trait GateControl: Send + Sync + 'static {
     /// Closes every backend connection.
     fn close(&self, database: DatabaseId, reason: &str);
     /// Stops sessions at transaction boundaries; open transactions get `drain`, then they are cut. Returns how
-    /// many sessions were kept and how many transactions were cut. The gate is held afterwards.
-    async fn park(&self, database: DatabaseId, drain: Duration) -> (u32, u32);
+    /// many sessions were kept and how many transactions were cut. The gate is held afterwards. Unless it
+    /// `may_cut`, it opens again if any remain.
+    async fn park(&self, database: DatabaseId, drain: Duration, may_cut: bool) -> (u32, u32);
     /// The gate may release results until this time.
     fn set_lease(&self, database: DatabaseId, until: BootTime);
     fn drop_lease(&self, database: DatabaseId);

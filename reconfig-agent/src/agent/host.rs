@@ -68,8 +68,8 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     /// The socket directory that gates and tunnels connect to.
     fn sockets(&self) -> &Path;
     async fn bootstrap(&self, plan: &Bootstrap) -> Result<(), InstanceError>;
-    /// Takes a base backup through the replica's tunnel.
-    async fn seed(&self) -> Result<(), InstanceError>;
+    /// Takes a base backup through the replica's tunnel, at so many bytes a second.
+    async fn seed(&self, rate: Option<u64>) -> Result<(), InstanceError>;
     async fn start(&self) -> Result<(), InstanceError>;
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError>;
     async fn destroy(&self) -> Result<(), InstanceError>;
@@ -126,10 +126,6 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn is_log_gone(&self) -> bool {
         false
     }
-    /// See [`Instance::has_lost_slot`].
-    async fn has_lost_slot(&self) -> bool {
-        false
-    }
     /// The PostgreSQL instance behind this, for work that simulated hosts do not model: settings and replay faults.
     fn real(&self) -> Option<&Instance> {
         None
@@ -176,6 +172,10 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     /// A commit waits for `k` of `voters`. `settled` is false during a membership change.
     fn set_voters(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
     async fn cut_all(&self, database: DatabaseId);
+    /// Like `cut_all`, but base backups and rewinds may go on.
+    async fn fence(&self, database: DatabaseId) {
+        self.cut_all(database).await;
+    }
     /// How far each replica has acknowledged the WAL to the primary here, in the current term.
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         BTreeMap::new()

@@ -15,7 +15,6 @@ pub mod fencing;
 mod gate;
 pub mod host;
 mod lease;
-mod lost_slots;
 mod orders;
 mod postgres_host;
 mod promise;
@@ -30,6 +29,7 @@ mod restored;
 mod rewind;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 pub use building::Restorer;
 pub use disk::{DiskMonitor, MonitoredDirectory};
@@ -114,7 +114,6 @@ impl Agent {
         tokio::spawn(agent.clone().supervise_replicas());
         tokio::spawn(agent.clone().sample());
         tokio::spawn(agent.clone().push());
-        tokio::spawn(agent.clone().watch_slots());
         agent
     }
 

@@ -4,6 +4,7 @@
 use super::Agent;
 use super::fencing::FenceEffect;
 use super::replica::LocalReplica;
+use crate::decide::order::STILL_OPEN;
 use crate::decide::{Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderReply, PromoteReply};
 use crate::instance::{InstanceError, StopMode};
 use crate::tunnel::Route;
@@ -22,6 +23,9 @@ const BARRIER_DEADLINE: Duration = Duration::from_secs(4);
 /// The epoch row waits for no quorum.
 const ROW_DEADLINE: Duration = Duration::from_secs(4);
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
+/// Before a switchover. Clients wait for the checkpoint of the stop, which takes about as long as the last of these.
+const MAX_CHECKPOINTS: u32 = 4;
+const SHORT_CHECKPOINT: Duration = Duration::from_millis(200);
 
 fn failed(error: InstanceError) -> OrderError {
     OrderError::Instance(error.to_string())
@@ -48,7 +52,14 @@ impl Agent {
             OrderAction::Open => self.open(&replica, epoch),
             OrderAction::Checkpoint => {
                 replica.state().check_epoch(replica.id, epoch)?;
-                replica.instance.checkpoint().await.map_err(failed)?;
+                // Each one has only the pages to write that were changed during the one before.
+                for _ in 0..MAX_CHECKPOINTS {
+                    let began = Instant::now();
+                    replica.instance.checkpoint().await.map_err(failed)?;
+                    if began.elapsed() < SHORT_CHECKPOINT {
+                        break;
+                    }
+                }
                 Ok(OrderReply::Done)
             }
             OrderAction::PrepareSource => {
@@ -56,7 +67,21 @@ impl Agent {
                 replica.instance.prepare_source().await.map_err(failed)?;
                 Ok(OrderReply::Done)
             }
-            OrderAction::Retire { drain_ms } => self.retire(&replica, epoch, drain_ms).await,
+            OrderAction::Retire { drain_ms } => self.retire(&replica, epoch, drain_ms, true).await,
+            OrderAction::RetireIfDrained { drain_ms } => self.retire(&replica, epoch, drain_ms, false).await,
+            OrderAction::CheckTransactions { limit_ms } => {
+                let Some(instance) = replica.instance.real() else { return Ok(OrderReply::Done) };
+                return match instance
+                    .long_transaction(Duration::from_millis(limit_ms))
+                    .await
+                    .map_err(failed)?
+                {
+                    Some((role, seconds)) => Err(OrderError::Instance(format!(
+                        "a transaction of {role} has been open for {seconds} s"
+                    ))),
+                    None => Ok(OrderReply::Done),
+                };
+            }
         };
         replica.wake.notify_one();
         self.0.changed.notify_one();
@@ -93,9 +118,7 @@ impl Agent {
             effect
         };
         if effect.cut {
-            self.0.upstreams.cut_all(replica.database).await;
-            // Spares a base backup or rewind from this term's primary: the reconciler waits for it and would
-            // not reopen the tunnel.
+            self.0.upstreams.fence(replica.database).await;
             replica.downstream.cut_older(epoch).await;
         }
         effect
@@ -343,9 +366,13 @@ impl Agent {
         replica: &Arc<LocalReplica>,
         epoch: Epoch,
         drain_ms: u64,
+        may_cut: bool,
     ) -> Result<OrderReply, OrderError> {
         replica.state().check_leading(replica.id, epoch)?;
-        let (kept, cut) = self.gates().park(replica.database, Duration::from_millis(drain_ms)).await;
+        let (kept, cut) = self.gates().park(replica.database, Duration::from_millis(drain_ms), may_cut).await;
+        if cut > 0 && !may_cut {
+            return Err(OrderError::Instance(STILL_OPEN.to_owned()));
+        }
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 pub struct HostConfig {
     pub replicas_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
     /// The parent of the socket directories. Must be short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
     pub postgres: Arc<Postgres>,
@@ -76,6 +77,9 @@ impl ReplicaHost for PostgresHost {
         let config = &self.config;
         let mut paths = Paths::new(&config.replicas_dir, &config.run_dir, id)?;
         let map = config.map.borrow().clone();
+        // Ids repeat in another cluster, which may have used the directory before.
+        let name = format!("{id}-{}", map.cluster.map(|cluster| cluster.to_string()).unwrap_or_default());
+        paths.wal_home = config.wal_dir.as_ref().map(|directory| directory.join(name));
         if map.databases.get(&database).is_some_and(|d| map.is_server_database(d)) {
             paths = paths.of_server_database();
         }
@@ -92,7 +96,10 @@ impl ReplicaHost for PostgresHost {
         if let Some(warning) = data_major(&instance.paths().data).and_then(untested) {
             tracing::warn!(%database, replica = %id, "{warning}");
         }
-        instance.set_tunnel_status(downstream.standby_status());
+        instance.set_tunnel(&downstream);
+        if let Some(record) = map.databases.get(&database) {
+            instance.request_parameters(map.parameters(record));
+        }
         Ok(ReplicaParts {
             instance: Arc::new(instance),
             downstream: Arc::new(downstream),

@@ -354,8 +354,9 @@ impl Agent {
         };
         if replica.state().leading.is_some() {
             self.gates().set_rules(replica.database, database.options.reads, database.options.commits);
-            let (current, settled) = (&database.current, database.phase == Phase::Stable);
-            self.0.upstreams.set_voters(replica.database, &current.voters, current.k as usize, settled);
+            let (voters, settled) =
+                (self.voters_to_feed_first(replica, database), database.phase == Phase::Stable);
+            self.0.upstreams.set_voters(replica.database, &voters, database.current.k as usize, settled);
             self.recompute_lease(replica);
         }
         match duty {
@@ -383,6 +384,18 @@ impl Agent {
             replica.instance.forget_rewind().await?;
         }
         Ok(ReconcileResult::Continue)
+    }
+
+    /// While enough voters keep up, one that lags gets its WAL after them, like a learner. It is then never the most
+    /// advanced, so no election has to promote it and wait for its replay.
+    fn voters_to_feed_first(&self, replica: &LocalReplica, database: &Database) -> BTreeSet<ReplicaId> {
+        let (voters, lagging) = (&database.current.voters, replica.state().lagging.clone());
+        let current = &(voters - &lagging) & &self.0.upstreams.followers(database.id);
+        if voters.is_disjoint(&lagging) || current.len() < database.current.k as usize {
+            voters.clone()
+        } else {
+            current
+        }
     }
 
     /// New learners may replicate; those that the record no longer has may not.

@@ -4,6 +4,7 @@ use super::Agent;
 use super::fencing::ReplicaTask;
 use super::host::HostError;
 use super::replica::LocalReplica;
+use super::upkeep::UpkeepRounds;
 use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
 use quorate_model::disk::replica_disk;
@@ -33,10 +34,13 @@ impl Agent {
 
     async fn watch_standby(self, replica: Arc<LocalReplica>) {
         let Some(instance) = replica.instance.real() else { return };
-        let mut watch = ReplayWatch::default();
+        let (mut watch, mut rounds) = (ReplayWatch::default(), UpkeepRounds::default());
         while self.replica(replica.id).is_some() {
             if let Err(error) = self.check_replay(&replica, instance, &mut watch).await {
                 tracing::debug!(replica = %replica.id, %error, "replay was not checked");
+            }
+            if let Err(error) = self.keep_up(&replica, instance, &mut rounds).await {
+                tracing::debug!(replica = %replica.id, %error, "the instance's upkeep failed");
             }
             tokio::time::sleep(INTERVAL).await;
         }
@@ -59,7 +63,11 @@ impl Agent {
         // Time is counted in samples: a daemon that was suspended has observed nothing.
         let fault = watch.observe(sample, follows, INTERVAL);
         instance.set_replay_fault(fault.map(ReplayFault::describe));
-        let Some(fault) = fault else { return Ok(()) };
+        let Some(fault) = fault else {
+            // Without a position from its walreceiver, only the files tell whether it lags.
+            let lags = replica.state().replay.lag().ms > 0 || sample.received.is_none();
+            return Ok(instance.scan_backlog(lags).await?);
+        };
         if fault == ReplayFault::Paused {
             let (running, demanded) = (instance.capacity(), instance.demanded_capacity().await?);
             if let Some(low) = ClusterSetting::ALL.into_iter().find(|s| running[*s] < demanded[*s]) {

@@ -2,6 +2,7 @@
 
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
+use crate::decide::replay_lag::ReplayMeter;
 use crate::decide::{OperationAttempt, OrderError};
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
@@ -46,6 +47,9 @@ pub struct LocalState {
     pub granted_at: Option<BootTime>,
     /// The slots that were last set up, with the postmaster's pid at that time.
     pub slots: Option<(u32, BTreeSet<String>)>,
+    /// Of a primary: its standbys whose replay is behind.
+    pub lagging: BTreeSet<ReplicaId>,
+    pub replay: ReplayMeter,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }
@@ -106,6 +110,8 @@ impl LocalReplica {
             led_until: None,
             granted_at: None,
             slots: None,
+            lagging: BTreeSet::new(),
+            replay: ReplayMeter::default(),
             divergent_at: None,
         };
         LocalReplica {
@@ -130,14 +136,14 @@ impl LocalReplica {
         self.state().run = run;
     }
 
-    /// Keeps slots for exactly these replicas. Standbys have them too, so that a promotion need not create
-    /// them.
+    /// Keeps slots for exactly these replicas and itself. Standbys have them too, so that a promotion need not
+    /// create them.
     pub async fn arrange_slots(
         &self,
         replicas: impl IntoIterator<Item = ReplicaId>,
     ) -> Result<(), InstanceError> {
         let names: BTreeSet<String> =
-            replicas.into_iter().filter(|r| *r != self.id).map(|r| r.standby_name()).collect();
+            replicas.into_iter().chain([self.id]).map(|r| r.standby_name()).collect();
         let Some(pid) = self.instance.process().borrow().pid() else { return Err(InstanceError::NotRunning) };
         let wanted = Some((pid, names));
         if self.state().slots == wanted {

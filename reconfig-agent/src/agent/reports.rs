@@ -2,11 +2,13 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
+use crate::decide::replay_lag::ReplayLag;
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
 use crate::protocol::{AgentRequest, encode_detailed};
 use quorate_model::{
-    DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaId, ReplicaReport, RunState, Timeline,
+    DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaDetails, ReplicaId, ReplicaReport,
+    RunState, Timeline,
 };
 use quorate_transport::Service;
 use std::sync::Arc;
@@ -44,7 +46,7 @@ impl Agent {
     fn is_quiet(&self, replica: &LocalReplica) -> bool {
         let (role, position) = {
             let state = replica.state();
-            (state.role, state.position())
+            (state.role, state.position().filter(|_| state.replay.lag().ms == 0))
         };
         position.is_some_and(|position| match role {
             InstanceRole::Primary => self.acknowledged(replica.database) == Some(position.lsn),
@@ -104,6 +106,13 @@ impl Agent {
         if report.role == InstanceRole::Standby {
             report.flush_lsn = report.flush_lsn.max(tunnel.acknowledged);
             report.lag_bytes = tunnel.upstream_end.since(report.flush_lsn);
+        }
+        if let Some(instance) = replica.instance.real() {
+            let is_copying =
+                matches!(report.run, RunState::Building | RunState::Rewinding) && report.pid.is_none();
+            report.details.copy =
+                Some(*instance.seed_progress().borrow()).filter(|copy| is_copying && copy.total_bytes > 0);
+            report.details.parameters = instance.parameter_report();
         }
         if let Some(trouble) = self.impairment(replica) {
             match report.run {
@@ -174,7 +183,27 @@ async fn sample_one(replica: &LocalReplica, deadline: Duration) {
     report.timeline = progress.timeline;
     report.flush_lsn = progress.flush_lsn;
     report.size_bytes = progress.size_bytes;
-    replica.state().report = Some(report);
+    let (replayed, tunnel) =
+        (progress.replay_lsn.filter(|_| progress.in_recovery), replica.downstream.status());
+    let mut state = replica.state();
+    match replayed {
+        Some(replayed) => {
+            let unreceived = tunnel.upstream_end.since(progress.flush_lsn.max(tunnel.acknowledged));
+            let is_behind = progress.has_backlog || unreceived > 0 && tunnel.streaming.is_some();
+            let end = if is_behind { progress.flush_lsn.max(tunnel.upstream_end) } else { replayed };
+            state.replay.observe(quorate_clock::boot_now() / 1_000_000, replayed, end);
+        }
+        None => state.replay = Default::default(),
+    }
+    let ReplayLag { bytes: replay_lag_bytes, ms: replay_lag_ms, rate: replay_rate } = state.replay.lag();
+    report.details = ReplicaDetails {
+        replay_lsn: replayed,
+        replay_lag_bytes,
+        replay_lag_ms,
+        replay_rate,
+        ..Default::default()
+    };
+    state.report = Some(report);
 }
 
 fn self_report(replica: &LocalReplica) -> ReplicaReport {
@@ -212,6 +241,6 @@ fn self_report(replica: &LocalReplica) -> ReplicaReport {
         socket: replica.instance.sockets().display().to_string(),
         sessions: 0,
         size_bytes: sampled.map_or(0, |r| r.size_bytes),
-        details: sampled.map(|r| r.details.clone()).unwrap_or_default(),
+        details: sampled.filter(|_| pid.is_some()).map(|r| r.details.clone()).unwrap_or_default(),
     }
 }

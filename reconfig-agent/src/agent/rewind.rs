@@ -47,12 +47,7 @@ impl Agent {
             state.run = RunState::Rewinding;
         }
         self.0.changed.notify_one();
-        let outcome = tokio::select! {
-            outcome = self.rewind_to(replica, &route) => outcome,
-            () = self.superseded(replica.id, &route) => {
-                Err(InstanceError::SourceNotReady("another primary was elected meanwhile".to_owned()))
-            }
-        };
+        let outcome = self.rewind_to(replica, database, &route).await;
         let Err(error) = outcome else {
             let mut state = replica.state();
             state.started();
@@ -73,22 +68,30 @@ impl Agent {
         Err(error.into())
     }
 
-    async fn rewind_to(&self, replica: &Arc<LocalReplica>, route: &Route) -> Result<(), InstanceError> {
+    async fn rewind_to(
+        &self,
+        replica: &LocalReplica,
+        database: &Database,
+        route: &Route,
+    ) -> Result<(), InstanceError> {
         let instance = &replica.instance;
         replica.downstream.cut().await;
         // Attaching fails if a newer term has fenced the replica meanwhile.
         let overtaken = |failure: OrderError| InstanceError::SourceNotReady(failure.to_string());
+        let replaced =
+            || Err(InstanceError::SourceNotReady("another primary was elected meanwhile".to_owned()));
         replica.attach_rewind(route.clone()).await.map_err(overtaken)?;
-        instance.rewind().await?;
+        self.with_primary(replica, database, true, instance.rewind()).await.unwrap_or_else(replaced)?;
         replica.downstream.cut().await;
-        replica.attach(route.clone()).await.map_err(overtaken)?;
-        tokio::select! {
-            finished = instance.finish_rewind() => finished?,
-            () = wait_until_wal_is_gone(instance.as_ref()) => {
-                let gone = "the primary no longer has the log that it needs".to_owned();
-                return Err(InstanceError::NotRewound(gone));
+        let finish = async {
+            tokio::select! {
+                finished = instance.finish_rewind() => finished,
+                () = wait_until_wal_is_gone(instance.as_ref()) => {
+                    Err(InstanceError::NotRewound("the primary no longer has the log that it needs".to_owned()))
+                }
             }
-        }
+        };
+        self.with_primary(replica, database, false, finish).await.unwrap_or_else(replaced)?;
         // Its WAL must pass the usual prefix check before it follows.
         replica.downstream.cut().await;
         Ok(())

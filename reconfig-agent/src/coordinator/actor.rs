@@ -6,6 +6,7 @@ mod proposals;
 mod rebuilds;
 
 use super::agenda::Agenda;
+use super::election_pacing::ElectionPacing;
 use super::failpoint;
 use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
 use super::nodes::NodeMonitor;
@@ -44,6 +45,9 @@ pub(super) struct Actor {
     shared_down: Arc<Mutex<BTreeSet<NodeId>>>,
     started: Instant,
     leading_since_ms: Option<u64>,
+    /// The map's term in which this node last led.
+    led_in: Option<u64>,
+    elections: ElectionPacing,
     nodes: NodeMonitor,
     reports: ReportBook,
     agenda: Agenda,
@@ -84,6 +88,7 @@ impl Actor {
         let watch = map.watch();
         Actor {
             me,
+            nodes: NodeMonitor::new(&timers),
             timers,
             map,
             watch,
@@ -93,7 +98,8 @@ impl Actor {
             shared_down,
             started: Instant::now(),
             leading_since_ms: None,
-            nodes: NodeMonitor::default(),
+            led_in: None,
+            elections: ElectionPacing::default(),
             reports: ReportBook::default(),
             agenda: Agenda::default(),
             seen: Arc::default(),
@@ -241,20 +247,23 @@ impl Actor {
 
     /// A new leader starts from the map alone.
     fn follow_leadership(&mut self) {
-        let leads = self.leader.borrow().is_me;
+        let Leader { is_me: leads, term, .. } = *self.leader.borrow();
         match (leads, self.leading_since_ms) {
             (true, None) => {
                 tracing::info!(node = %self.me, "coordinating");
                 let map = self.follow_map();
                 self.leading_since_ms = Some(self.now_ms());
-                self.progress.clear();
-                self.proposing.clear();
-                self.refusals.clear();
-                self.laps.clear();
-                self.claims.clear();
-                self.claiming.clear();
-                self.advancing.clear();
-                self.rebuilds = rebuilds::RebuildQueue::default();
+                // A leader that only missed its quorum for a moment goes on with its elections.
+                if self.led_in.replace(term) != Some(term) {
+                    self.progress.clear();
+                    self.proposing.clear();
+                    self.refusals.clear();
+                    self.laps.clear();
+                    self.claims.clear();
+                    self.claiming.clear();
+                    self.advancing.clear();
+                    self.rebuilds = rebuilds::RebuildQueue::default();
+                }
                 self.seen_down.clear();
                 let unfinished =
                     map.databases.values().filter(|d| d.phase != Phase::Stable || d.operation.is_some());
@@ -320,6 +329,13 @@ impl Actor {
                     act => self.dispatch(&map, database, act),
                 }
             }
+        }
+        if !elections.is_empty() {
+            self.elections.expire(now_ms);
+            // A switchover has closed its gate already.
+            elections.retain(|(id, _, trigger)| {
+                trigger.switchover || self.elections.admit(*id, map.nodes.len(), now_ms)
+            });
         }
         self.elect(&map, elections);
         self.rebuild(&map, troubles);
@@ -437,6 +453,13 @@ impl Actor {
             Decision::Propose { change, note } => {
                 if matches!(change, DatabaseChange::Promote { .. }) {
                     self.lap(database.id, "fence");
+                }
+                if let (DatabaseChange::Stabilize { .. }, Phase::Promoting { .. }) =
+                    (&change, &database.phase)
+                {
+                    let is_same =
+                        self.progress.get(&database.id).is_some_and(decide::failover::is_reelection);
+                    self.elections.end(database.id, !is_same);
                 }
                 tracing::debug!(database = %database.id, ?change, "proposing");
                 let point = FailpointSite { scope: database.phase.name(), step: failpoint_name(&change) };

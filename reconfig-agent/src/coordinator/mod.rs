@@ -6,6 +6,7 @@
 
 mod actor;
 mod agenda;
+mod election_pacing;
 pub mod failpoint;
 mod inbox;
 mod nodes;

@@ -2,7 +2,7 @@
 //! reach it.
 
 use super::inbox::CoordinatorEvent;
-use crate::decide::NodeDown;
+use crate::decide::{NodeDown, Timers};
 use crate::protocol::{AgentRequest, AgentResponse, ask_disks};
 use quorate_model::disk::replica_disk;
 use quorate_model::{DiskReport, NodeId};
@@ -30,9 +30,19 @@ pub struct NodeMonitor {
     /// Of a large cluster, while this node does not lead: the suspects that it would check.
     unchecked: Option<BTreeMap<NodeId, (NodeId, u64)>>,
     disks_asked: Option<Instant>,
+    suspect_after: Duration,
+    check_deadline: Duration,
 }
 
 impl NodeMonitor {
+    pub fn new(timers: &Timers) -> NodeMonitor {
+        NodeMonitor {
+            suspect_after: Duration::from_millis(timers.suspect_after),
+            check_deadline: CHECK_DEADLINE + Duration::from_millis(timers.patience() / 4),
+            ..NodeMonitor::default()
+        }
+    }
+
     /// A follower of a large cluster calls nobody: a thousand calls would keep a suspect from answering the leader's.
     pub fn follow(&mut self, cluster_size: usize) {
         if cluster_size > SMALL_CLUSTER && self.unchecked.is_none() {
@@ -42,15 +52,15 @@ impl NodeMonitor {
         }
     }
 
-    /// A new leader does not know which nodes are down, so it pings all of them.
+    /// A new leader does not know which nodes are down, so it pings all of them. Each gets as long as the ring gives it.
     pub fn lead(&mut self, me: NodeId, peers: &Arc<dyn PeerNetwork>, inbox: &mpsc::Sender<CoordinatorEvent>) {
         for (node, (reporter, silent_ms)) in self.unchecked.take().unwrap_or_default() {
             self.check(node, reporter, silent_ms, peers, inbox);
         }
         let nodes = peers.nodes();
-        let deadline = if nodes.len() > SMALL_CLUSTER { ROLL_CALL_DEADLINE } else { CHECK_DEADLINE };
+        let connecting = if nodes.len() > SMALL_CLUSTER { ROLL_CALL_DEADLINE } else { self.check_deadline };
         for node in nodes.into_iter().filter(|node| *node != me) {
-            self.ping(node, (me, 0), deadline, peers, inbox);
+            ping(node, (me, None), self.suspect_after + connecting, peers, inbox);
         }
     }
 
@@ -65,7 +75,10 @@ impl NodeMonitor {
     ) {
         match &mut self.unchecked {
             Some(suspects) => _ = suspects.insert(node, (reporter, silent_ms)),
-            None => self.ping(node, (reporter, silent_ms), CHECK_DEADLINE, peers, inbox),
+            None if self.checking.insert(node) => {
+                ping(node, (reporter, Some(silent_ms)), self.check_deadline, peers, inbox);
+            }
+            None => {}
         }
     }
 
@@ -81,26 +94,6 @@ impl NodeMonitor {
             Some(suspects) => _ = suspects.remove(&node),
             None => self.check(node, me, 0, peers, inbox),
         }
-    }
-
-    fn ping(
-        &mut self,
-        node: NodeId,
-        (reporter, silent_ms): (NodeId, u64),
-        deadline: Duration,
-        peers: &Arc<dyn PeerNetwork>,
-        inbox: &mpsc::Sender<CoordinatorEvent>,
-    ) {
-        if !self.checking.insert(node) {
-            return;
-        }
-        let (peers, inbox) = (peers.clone(), inbox.clone());
-        tokio::spawn(async move {
-            let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), deadline).await;
-            let answered = answer.is_ok_and(|a| decode::<AgentResponse>(&a).is_ok());
-            // Fails only if the actor has stopped.
-            let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
-        });
     }
 
     pub fn checked(&mut self, node: NodeId, reporter: NodeId, silent_ms: u64, answered: bool, now_ms: u64) {
@@ -142,4 +135,22 @@ impl NodeMonitor {
             tracing::info!(%node, "the node is back");
         }
     }
+}
+
+/// Without the ring's `silent_ms`, the node's silence is that of this ping.
+fn ping(
+    node: NodeId,
+    (reporter, silent_ms): (NodeId, Option<u64>),
+    deadline: Duration,
+    peers: &Arc<dyn PeerNetwork>,
+    inbox: &mpsc::Sender<CoordinatorEvent>,
+) {
+    let (peers, inbox, began) = (peers.clone(), inbox.clone(), Instant::now());
+    tokio::spawn(async move {
+        let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), deadline).await;
+        let answered = answer.is_ok_and(|a| decode::<AgentResponse>(&a).is_ok());
+        let silent_ms = silent_ms.unwrap_or(began.elapsed().as_millis() as u64);
+        // Fails only if the actor has stopped.
+        let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
+    });
 }

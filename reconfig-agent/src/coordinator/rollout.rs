@@ -1,11 +1,14 @@
 //! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
 //! instances run with, so another leader continues where this one stopped.
 
-use crate::decide::rollout::{RolloutStep, next_step};
+use crate::decide::rollout::{RolloutStep, step_of};
 use crate::map::{Leader, MapAccess};
 use crate::protocol::{AgentRequest, AgentResponse, CapacityAction, CapacityOrder, ask_capacities};
 use quorate_clock::unix_ms;
-use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
+use quorate_model::parameters::ParameterChanges;
+use quorate_model::{
+    Capacity, CapacityGoal, Command, Database, DatabaseId, Event, EventKind, NodeId, ReplicaId,
+};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,13 +43,15 @@ pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers
             }
             continue;
         }
+        // Its revision changes with every statement that sets a parameter.
         let Some(goal) = now.capacity_goal() else { continue };
         let same_goal = last_goal.replace(goal) == Some(goal);
         taken.retain(|id, _| same_goal && now.databases.contains_key(id));
         let reports = ask_capacities(peers.as_ref(), &now, REPORTS_DEADLINE).await;
         let mut steps = Vec::new();
         for database in now.databases.values() {
-            match next_step(database, goal, &reports) {
+            let Some((goal, step)) = step_of(&now, database, &reports) else { continue };
+            match step {
                 RolloutStep::Done => _ = taken.remove(&database.id),
                 RolloutStep::Wait(_) | RolloutStep::Failed(..) => {}
                 step => {
@@ -81,18 +86,44 @@ struct Rollout<'a> {
 impl Rollout<'_> {
     async fn take(self, step: RolloutStep) {
         let database = self.database.id;
-        tracing::info!(%database, ?step, "applying the cluster's settings");
+        tracing::info!(%database, ?step, "applying settings");
         let outcome = match step {
             RolloutStep::Check(replica, values) => self.order(replica, CapacityAction::Check, values).await,
             RolloutStep::Restart(replica, values) => {
                 self.order(replica, CapacityAction::Restart, values).await
             }
             RolloutStep::Switchover(values) => self.switch(values).await,
+            RolloutStep::RollBack(node, why, kept) => self.roll_back(node, &why, &kept).await,
             RolloutStep::Done | RolloutStep::Wait(_) | RolloutStep::Failed(..) => Ok(()),
         };
         if let Err(error) = outcome {
-            tracing::warn!(%database, error, "a step towards the cluster's settings was not taken");
+            tracing::warn!(%database, error, "a step towards new settings was not taken");
         }
+    }
+
+    async fn roll_back(&self, node: NodeId, why: &str, kept: &ParameterChanges) -> Result<(), String> {
+        let (map, database) = (self.map.watch().borrow().clone(), self.database);
+        let why = format!("PostgreSQL did not start on {}: {why}", map.name_of(node));
+        let names = Vec::from_iter(kept.keys().map(String::as_str)).join(", ");
+        let event = Event {
+            id: 0,
+            at_ms: unix_ms(),
+            database: database.id,
+            target: map.full_name(database),
+            kind: EventKind::RolledBack,
+            epoch: database.epoch,
+            reason: format!("the change of {names} is rolled back. {why}"),
+            reported_by: Some(node),
+            from: None,
+            to: None,
+            steps: Vec::new(),
+        };
+        let command = Box::new(map.roll_back_parameters(database, kept, &why));
+        self.map
+            .propose(Command::WithEvent { command, event })
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     async fn switch(&self, values: Capacity) -> Result<(), String> {

@@ -3,10 +3,10 @@
 use super::decision::{Decision, EventDraft, order};
 use super::election::{ElectionInput, ElectionResult};
 use super::loss::{is_divergent, is_down};
-use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
+use super::order::{OrderAction, OrderKind, PromoteReply, STILL_OPEN, allowed, barrier, uuid_of};
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{election, operations, placeholders, recovery};
+use super::{election, operations, ownership, placeholders, recovery, switchover};
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, NodeId, Phase, ReplicaId, RunState,
     position,
@@ -96,12 +96,13 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     acts
 }
 
-/// If a voter is impaired, returns a healthy one to prefer in a tie.
+/// If a voter is impaired or lags, returns the best other one to prefer in a tie.
 fn unimpaired(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
     let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
     let voters = &database.current.voters;
-    voters.iter().find(|r| is_impaired(r))?;
-    voters.iter().copied().find(|r| view.health(database, *r) == ReplicaHealth::Healthy)
+    voters.iter().find(|r| is_impaired(r) || view.replay_lag_ms(**r) > 0)?;
+    let healthy = voters.iter().copied().filter(|r| view.health(database, *r) == ReplicaHealth::Healthy);
+    healthy.min_by_key(|r| view.replay_lag_ms(*r))
 }
 
 fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> String {
@@ -170,7 +171,9 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     }
     let Some(promoted) = &progress.promoted else {
         let failures = progress.failures_of(OrderKind::Promote, candidate);
-        if failures >= PROMOTE_TRIES {
+        // Another election would only choose it again.
+        let replays = view.lags(candidate) && view.health(database, candidate) == ReplicaHealth::Healthy;
+        if failures >= PROMOTE_TRIES && !replays {
             return restart(format!("promotion of {candidate} failed {failures} times"));
         }
         let what = OrderAction::Promote {
@@ -310,12 +313,22 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     if progress.retired {
         return elect("switchover".to_owned());
     }
-    if progress.failures_of(OrderKind::Retire, from) > 0 {
-        return elect("switchover; the old primary did not stop in time".to_owned());
+    if let Some(failure) = progress.failures.get(&(OrderKind::Retire, from)) {
+        let why = if failure.last.to_string() == STILL_OPEN {
+            STILL_OPEN
+        } else {
+            "the old primary did not stop in time"
+        };
+        return elect(format!("switchover; {why}"));
     }
-    order(view, database, progress, from, OrderAction::Retire { drain_ms: view.timers.drain })
-        .into_iter()
-        .collect()
+    let drain_ms = view.timers.drain;
+    let retire = match ownership::running(view, database)
+        .is_none_or(|operation| switchover::may_abort(view, operation))
+    {
+        true => OrderAction::Retire { drain_ms },
+        false => OrderAction::RetireIfDrained { drain_ms },
+    };
+    order(view, database, progress, from, retire).into_iter().collect()
 }
 
 /// Whether the elected replica was already a primary.

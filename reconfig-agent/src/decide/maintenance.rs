@@ -1,13 +1,15 @@
 //! The phases Stable and Joint: detects a failed primary, and runs operations and repairs in order of priority.
 
 use super::decision::{Decision, EventDraft, order};
-use super::loss::{has_failed, is_lost_for_good, needs_replacement};
+use super::loss::{has_failed, is_down, is_lost_for_good, needs_replacement};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
 use super::{membership, operations, ownership, rewind};
-use quorate_model::{Configuration, Database, DatabaseChange, EventKind, InstanceRole, ReplicaId, RunState};
+use quorate_model::{
+    Configuration, Database, DatabaseChange, EventKind, InstanceRole, ReplicaId, RunState, SettingOwner,
+};
 use std::collections::BTreeSet;
 
 /// The reason to elect a new primary, if there is one.
@@ -70,10 +72,25 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     closed.then(|| trigger(format!("the gate of {primary} is not open"), Some(report.node), 0, true))
 }
 
+/// While failover is suspended, the only election is that which reopens the primary once it runs again.
+fn fail_over(view: &ClusterView<'_>, database: &Database, trigger: Trigger) -> Vec<Decision> {
+    if !view.map.is_failover_suspended(SettingOwner::Database(database)) {
+        return vec![Decision::Elect(trigger)];
+    }
+    let primary = database.current.primary;
+    let is_back =
+        !is_down(view, database, primary) && view.report(primary).is_some_and(|r| r.run.is_responsive());
+    Vec::from_iter(is_back.then_some(Decision::Elect(Trigger {
+        restart: true,
+        preferred: Some(primary),
+        ..trigger
+    })))
+}
+
 /// Stable: a fault of the primary first, then an operation, then the number and the health of the copies.
 pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     if let Some(trigger) = primary_fault(view, database, progress) {
-        return vec![Decision::Elect(trigger)];
+        return fail_over(view, database, trigger);
     }
     if let Some(trigger) = second_copy(view, database) {
         return vec![Decision::Elect(trigger)];
@@ -141,6 +158,9 @@ fn successor_of_impaired(
     let Some(RunState::Impaired(why)) = view.report(primary).map(|r| &r.run).filter(|_| !rests) else {
         return None;
     };
+    if view.map.is_failover_suspended(SettingOwner::Database(database)) {
+        return None;
+    }
     let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
     let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
     Some((to, format!("{primary} is impaired: {why}; another copy becomes the primary")))
@@ -166,7 +186,7 @@ fn replace_impaired_primary(
 /// Joint: the barrier of the new configuration, then Stable.
 pub fn joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     if let Some(trigger) = primary_fault(view, database, progress) {
-        return vec![Decision::Elect(trigger)];
+        return fail_over(view, database, trigger);
     }
     // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change
     // (safety:fence-covers-all).

@@ -7,23 +7,20 @@
 use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, advance, end_operation, order, record_step};
 use super::membership::change_voters;
-use super::order::{OrderAction, OrderKind, allowed, barrier};
+use super::order::{OrderAction, allowed, barrier};
 use super::ownership::{Ownership, held_for, owned_operation, ownership_of, running};
 use super::progress::TermProgress;
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::backups::RESTORED_FROM;
 use quorate_model::operation::MAX_ATTEMPTS;
 use quorate_model::{
-    Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, Lsn, NodeId, Operation, OperationKind,
+    Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, Lsn, Operation, OperationKind,
     OperationState, OperationStep, Phase, ReplicaId, RunState, Timeline,
 };
 
 /// The least time between two claims of one operation by one coordinator. Longer than two nodes can both
 /// believe that they lead.
 const RECLAIM_MS: u64 = 2_000;
-
-/// How long a switchover that was taken over waits for its target to follow again, milliseconds.
-const RETURN_MS: u64 = 15_000;
 
 /// How long a creation waits for a node that is down, milliseconds. A restart takes less, and a new attempt goes elsewhere.
 const CREATION_PATIENCE_MS: u64 = 30_000;
@@ -54,7 +51,7 @@ fn overdue(view: &ClusterView<'_>, operation: &Operation) -> Option<String> {
     if operation.attempt > MAX_ATTEMPTS {
         return Some(format!("{MAX_ATTEMPTS} coordinators did not finish it; last step: {}", operation.step));
     }
-    let limit_ms = operation.kind.limit_ms();
+    let limit_ms = operation.kind.limit_ms() + view.map.switchover_options(operation).wait_ms;
     (held_for(view, operation) > limit_ms)
         .then(|| format!("not finished within {} minutes; last step: {}", limit_ms / 60_000, operation.step))
 }
@@ -273,7 +270,9 @@ pub fn stable(
             Some(vec![end_operation(operation, OperationState::Done, EventDraft::Nothing)])
         }
         OperationKind::DropDatabase => None,
-        OperationKind::Switchover { to } => switchover(view, database, progress, operation, *to),
+        OperationKind::Switchover { to } => {
+            super::switchover::next_step(view, database, progress, operation, *to)
+        }
         OperationKind::MoveReplica { from, built, .. } => {
             move_replica(view, database, operation, *from, *built)
         }
@@ -305,67 +304,6 @@ fn roll_back(database: &Database, operation: &Operation) -> Vec<Decision> {
         }
         _ => vec![end_operation(operation, operation.state_after_rollback(), EventDraft::Nothing)],
     }
-}
-
-fn switchover(
-    view: &ClusterView<'_>,
-    database: &Database,
-    progress: &TermProgress,
-    operation: &Operation,
-    to: Option<NodeId>,
-) -> Option<Vec<Decision>> {
-    let primary = database.current.primary;
-    // A failover may also have moved the primary to the target.
-    let is_there = match (to, &operation.step) {
-        (Some(node), _) => database.node_of(primary) == Some(node),
-        (None, OperationStep::Switching { from, .. }) => *from != primary,
-        (None, _) => false,
-    };
-    if is_there {
-        return Some(vec![end_operation(operation, OperationState::Done, EventDraft::Nothing)]);
-    }
-    // Each attempt switches once. If an earlier attempt was interrupted and missed the target, this one tries
-    // again.
-    if let OperationStep::Switching { from, attempt } = operation.step
-        && attempt == operation.attempt
-    {
-        let because = match from == primary {
-            true => "the primary stayed: all other replicas were behind it".to_owned(),
-            false => format!("{primary} became the primary: the target was behind it"),
-        };
-        return Some(failed(operation, because));
-    }
-    let target = match to {
-        Some(node) => database.replicas_on(node).find(|r| database.current.voters.contains(r)),
-        None => view.successor(database),
-    };
-    let Some(target) = target.filter(|r| view.is_ready(database, *r)) else {
-        // A new coordinator may lack reports, and after a takeover the target may have just lost its primary.
-        let unheard =
-            database.current.voters.iter().any(|r| view.health(database, *r) == ReplicaHealth::Unknown);
-        // The last report of a running target may be from just before it began to follow.
-        let last = target.and_then(|r| view.report(r));
-        let runs = last.is_some_and(|report| matches!(report.run, RunState::Running | RunState::Starting));
-        let patience = match (unheard || operation.attempt > 1, runs) {
-            (true, _) => RETURN_MS,
-            (false, true) => view.timers.report_stale,
-            (false, false) => 0,
-        };
-        if held_for(view, operation) < patience {
-            return None;
-        }
-        let because = "the target does not follow the primary closely; see SHOW REPLICAS";
-        return Some(failed(operation, because));
-    };
-    if !progress.checkpointed && progress.failures_of(OrderKind::Checkpoint, primary) == 0 {
-        let mut acts: Vec<Decision> =
-            record_step(Some(operation), OperationStep::Checkpointing).into_iter().collect();
-        acts.extend(order(view, database, progress, primary, OrderAction::Checkpoint));
-        return Some(acts);
-    }
-    let change = DatabaseChange::Switch { coordinator: view.me, to: Some(target) };
-    let step = OperationStep::Switching { from: primary, attempt: operation.attempt };
-    Some(vec![advance(operation, step, change, EventDraft::Nothing)])
 }
 
 fn move_replica(

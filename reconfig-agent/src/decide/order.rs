@@ -61,7 +61,13 @@ pub enum OrderAction {
     /// Pause sessions at transaction boundaries, wait up to `drain_ms` for open transactions, then stop the
     /// instance so that its WAL ends with a shutdown checkpoint that every standby has.
     Retire { drain_ms: u64 },
+    /// Like `Retire`, but fails with [`STILL_OPEN`] instead of aborting a transaction. Since 0.9, like the next.
+    RetireIfDrained { drain_ms: u64 },
+    /// On the primary: fails if a transaction has been open for longer.
+    CheckTransactions { limit_ms: u64 },
 }
+
+pub const STILL_OPEN: &str = "a transaction was still open";
 
 impl OrderAction {
     pub fn kind(&self) -> OrderKind {
@@ -73,7 +79,8 @@ impl OrderAction {
             OrderAction::Open => OrderKind::Open,
             OrderAction::Checkpoint => OrderKind::Checkpoint,
             OrderAction::PrepareSource => OrderKind::PrepareSource,
-            OrderAction::Retire { .. } => OrderKind::Retire,
+            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => OrderKind::Retire,
+            OrderAction::CheckTransactions { .. } => OrderKind::CheckTransactions,
         }
     }
 }
@@ -88,6 +95,7 @@ pub enum OrderKind {
     Checkpoint,
     PrepareSource,
     Retire,
+    CheckTransactions,
 }
 
 impl OrderKind {
@@ -102,6 +110,7 @@ impl OrderKind {
             OrderKind::Checkpoint => "checkpoint",
             OrderKind::PrepareSource => "prepare source",
             OrderKind::Retire => "retire",
+            OrderKind::CheckTransactions => "check transactions",
         }
     }
 }

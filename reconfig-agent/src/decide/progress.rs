@@ -53,6 +53,8 @@ pub struct TermProgress {
     pub opened: bool,
     pub retired: bool,
     pub checkpointed: bool,
+    /// When the primary last had no long transaction.
+    pub no_long_transaction_ms: Option<u64>,
     /// This term's primary is ready to be the source of a rewind.
     pub source_ready: bool,
     pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
@@ -134,6 +136,7 @@ impl TermProgress {
             (OrderKind::Open, _) => self.opened = true,
             (OrderKind::Retire, _) => self.retired = true,
             (OrderKind::Checkpoint, _) => self.checkpointed = true,
+            (OrderKind::CheckTransactions, _) => self.no_long_transaction_ms = Some(now_ms),
             (OrderKind::PrepareSource, _) => self.source_ready = true,
             _ => {}
         }

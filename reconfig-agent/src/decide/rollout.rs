@@ -1,11 +1,12 @@
-//! The next step that brings one database to the cluster's [`Capacity`].
+//! The next step that brings one database to its [`Capacity`], and to its parameters that need a restart.
 //!
 //! A standby never runs below its primary. So standbys are restarted with the larger of the goal and the primary's values,
 //! a switchover gives the database a primary with the goal, and standbys that are still above it are restarted again.
 
 use quorate_model::capacity::RESERVED_CONNECTIONS;
+use quorate_model::parameters::{self, ParameterChanges};
 use quorate_model::{
-    Capacity, CapacityGoal, ClusterSetting, Database, NodeId, Phase, ReplicaId, ReplicaReport,
+    Capacity, CapacityGoal, ClusterSetting, Database, NodeId, PartitionMap, Phase, ReplicaId, ReplicaReport,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,15 +31,30 @@ pub enum RolloutStep {
     Wait(String),
     /// PostgreSQL does not start with the goal on this node. The database keeps its values.
     Failed(NodeId, String),
+    /// The same for its parameters. The database goes back to these, which its primary runs with.
+    RollBack(NodeId, String, ParameterChanges),
     Check(ReplicaId, Capacity),
     Restart(ReplicaId, Capacity),
     /// The former primary comes back with these values.
     Switchover(Capacity),
 }
 
-pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityReports) -> RolloutStep {
+/// `digest` is that of the database's parameters.
+pub fn next_step(
+    database: &Database,
+    goal: CapacityGoal,
+    digest: u64,
+    reports: &CapacityReports,
+) -> RolloutStep {
     let copies: Vec<&CapacityReport> = database.copies().filter_map(|id| reports.get(&id)).collect();
-    let has_goal = |copy: &&CapacityReport| copy.running == goal.values && copy.report.run.is_responsive();
+    let has_loaded = |copy: &&CapacityReport| copy.report.details.parameters.digest == digest;
+    let needs_restart = |copy: &CapacityReport| !copy.report.details.parameters.pending.is_empty();
+    let has_goal = |copy: &&CapacityReport| {
+        copy.running == goal.values
+            && copy.report.run.is_responsive()
+            && has_loaded(copy)
+            && !needs_restart(copy)
+    };
     if copies.len() == database.copies().count() && copies.iter().all(has_goal) {
         return RolloutStep::Done;
     }
@@ -50,6 +66,19 @@ pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityRepo
     else {
         return RolloutStep::Wait("not all of its copies are in service; see SHOW REPLICAS".to_owned());
     };
+    if !copies.iter().all(has_loaded) {
+        return RolloutStep::Wait("its copies are loading the values".to_owned());
+    }
+    let refusal = |copy: &&CapacityReport| {
+        Some((copy.report.node, copy.report.details.parameters.start_error.clone()?))
+    };
+    match copies.iter().find_map(refusal) {
+        Some((node, why)) if needs_restart(primary) => {
+            return RolloutStep::RollBack(node, why, primary.report.details.parameters.pending.clone());
+        }
+        Some((node, why)) => return RolloutStep::Failed(node, why),
+        None => {}
+    }
     let outcome = |copy: &CapacityReport| {
         copy.tried.clone().filter(|(tried, _)| *tried == goal).map(|(_, outcome)| outcome)
     };
@@ -68,7 +97,7 @@ pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityRepo
         return RolloutStep::Check(copy.report.replica, values);
     }
     let mut standbys = copies.iter().filter(|copy| copy.report.replica != database.current.primary);
-    if let Some(copy) = standbys.find(|copy| copy.running != values) {
+    if let Some(copy) = standbys.find(|copy| copy.running != values || needs_restart(copy)) {
         return RolloutStep::Restart(copy.report.replica, values);
     }
     let connections = goal.values[ClusterSetting::Connections];
@@ -79,6 +108,16 @@ pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityRepo
         ));
     }
     RolloutStep::Switchover(values)
+}
+
+/// [`next_step`] by the map. `None` until the cluster has its values.
+pub fn step_of(
+    map: &PartitionMap,
+    database: &Database,
+    reports: &CapacityReports,
+) -> Option<(CapacityGoal, RolloutStep)> {
+    let goal = map.capacity_goal_of(database)?;
+    Some((goal, next_step(database, goal, parameters::digest(&map.parameters(database)), reports)))
 }
 
 fn all_replicas_serve(database: &Database, reports: &CapacityReports) -> bool {

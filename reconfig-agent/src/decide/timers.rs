@@ -3,6 +3,8 @@
 /// All in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timers {
+    /// A node that is silent for this long is down, as for the ring.
+    pub suspect_after: u64,
     /// A voter that is unhealthy for this long is removed, so that the remaining voter can take over alone.
     /// Short, because a removal costs only one barrier.
     pub shrink_after: u64,
@@ -26,6 +28,8 @@ pub struct Timers {
     pub retry: u64,
     /// How long a switchover waits for open transactions.
     pub drain: u64,
+    /// A switchover waits while its target needs longer to replay its WAL.
+    pub replay_lag: u64,
     /// The largest lag, in bytes, with which a learner may become a voter.
     pub learner_lag_bytes: u64,
 }
@@ -33,6 +37,7 @@ pub struct Timers {
 impl Default for Timers {
     fn default() -> Self {
         Timers {
+            suspect_after: 300,
             shrink_after: 2_000,
             replace_after: 300_000,
             grace: 40,
@@ -43,7 +48,27 @@ impl Default for Timers {
             settle: 700,
             retry: 150,
             drain: 1_000,
+            replay_lag: 300,
             learner_lag_bytes: 16 << 20,
         }
+    }
+}
+
+impl Timers {
+    /// The defaults for a cluster whose nodes may be silent for this long.
+    pub fn following(suspect_after: u64) -> Timers {
+        let mut timers = Timers { suspect_after, ..Timers::default() };
+        let more = timers.patience();
+        let Timers { incumbent_grace, restart_patience, quorum_lost_after, report_stale, settle, .. } =
+            &mut timers;
+        for timer in [incumbent_grace, restart_patience, quorum_lost_after, report_stale, settle] {
+            *timer += more;
+        }
+        timers
+    }
+
+    /// By how much `suspect_after` exceeds its default. Every timer that takes silence for a failure grows by as much.
+    pub fn patience(&self) -> u64 {
+        self.suspect_after.saturating_sub(Timers::default().suspect_after)
     }
 }

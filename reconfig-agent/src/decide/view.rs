@@ -126,13 +126,25 @@ impl ClusterView<'_> {
             })
     }
 
-    /// The voter that a switchover without a target goes to: a ready one, if possible with the database's collations
-    /// and on a node that is not drained.
+    /// How long the replica needs to replay its WAL.
+    pub fn replay_lag_ms(&self, replica: ReplicaId) -> u64 {
+        self.report(replica).map_or(0, |report| report.details.replay_lag_ms)
+    }
+
+    /// Whether its promotion would have to wait for its replay.
+    pub fn lags(&self, replica: ReplicaId) -> bool {
+        self.replay_lag_ms(replica) > self.timers.replay_lag
+    }
+
+    /// The voter that a switchover without a target goes to: a ready one, if possible with the database's collations,
+    /// on a node that is not drained, and without a lag.
     pub fn successor(&self, database: &Database) -> Option<ReplicaId> {
         let ready = database.current.voters.iter().copied().filter(|r| self.is_ready(database, *r));
         ready.min_by_key(|r| {
             let differs = |node| self.map.collation_mismatch(database, node).is_some();
-            database.node_of(*r).map(|node| (differs(node), self.map.drain_goal(node).is_some()))
+            database
+                .node_of(*r)
+                .map(|node| (differs(node), self.map.drain_goal(node).is_some(), self.lags(*r)))
         })
     }
 

@@ -97,7 +97,10 @@ impl Instance {
             let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
             let mut config = Config::new();
             config.user(SUPERUSER).dbname(maintenance_database(sockets)).application_name("quorate_backup");
-            let connected = config.options("-c search_path=pg_catalog").connect_raw(stream, NoTls).await;
+            let connected = config
+                .options("-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0")
+                .connect_raw(stream, NoTls)
+                .await;
             let (client, connection) = connected.map_err(|error| InstanceError::sql(WHAT, &error))?;
             tokio::spawn(connection);
             Ok(client)

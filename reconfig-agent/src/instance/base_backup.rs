@@ -1,37 +1,41 @@
 //! Builds a replica with pg_basebackup through its tunnel, streaming WAL alongside.
 
 use super::error::InstanceError;
-use super::files::blocking;
+use super::files::{FileSystem, blocking};
 use super::lifecycle::StartRole;
 use super::settings::{SUPERUSER, conninfo_value};
-use super::{Instance, process, spawn, tool};
+use super::{Inner, Instance, process, spawn, tool};
+use quorate_model::CopyProgress;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use rustix::process::Signal;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 /// A base backup of a large database takes hours; one that takes longer than this is given up and tried again.
-pub(super) const SEED_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+pub(super) const SEED_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Bytes of the data directory, as pg_basebackup counts them, about once a second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SeedProgress {
-    pub done_bytes: u64,
-    /// An estimate from the source; zero while it is not known.
-    pub total_bytes: u64,
+/// A copy is flushed as it grows. One flush at its end would stall the disk, and every commit on it.
+const FLUSH_BYTES: u64 = 64 << 20;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SeedOptions {
+    /// Bytes a second.
+    pub rate: Option<u64>,
+    /// The source has this replica's slot, which then keeps no WAL that the copy has.
+    pub has_slot: bool,
 }
 
 impl Instance {
     /// Replaces the data with a base backup taken through `tunnel_dir`, without starting the instance. Safe
     /// to cancel and retry.
-    pub async fn seed(&self, tunnel_dir: &Path) -> Result<(), InstanceError> {
+    pub async fn seed(&self, tunnel_dir: &Path, options: SeedOptions) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         if self.inner.process.borrow().is_live() {
             return Err(InstanceError::AlreadyRunning);
         }
         process::stop(&self.inner, super::StopMode::Immediate, Duration::ZERO).await?;
         let disk = self.inner.wipe().await?;
-        self.inner.seed.send_replace(SeedProgress::default());
         let user = self.inner.user.clone();
         let from = tunnel_dir.to_owned();
         blocking("checking the tunnel's directory", move || user.check_reaches(&from)).await?;
@@ -42,21 +46,25 @@ impl Instance {
             status: "not started".to_owned(),
             message: missing.to_string(),
         })?;
-        let command = self.base_backup(tunnel_dir);
-        let mut line = String::new();
-        tool::run("pg_basebackup", command, SEED_DEADLINE, |text| {
-            if let Some(progress) = last_progress(&mut line, text) {
-                self.inner.seed.send_replace(progress);
-            }
-        })
-        .await?;
+        let mut command = self.base_backup(tunnel_dir, options.rate);
+        if options.has_slot {
+            command.args(["--slot", &self.inner.replica.standby_name()]);
+        }
+        let inner = self.inner.clone();
+        let wal_home = blocking("making pg_wal", move || {
+            Ok(inner.paths.make_wal_home(&inner.user)?.map(Path::to_owned))
+        });
+        if let Some(home) = wal_home.await? {
+            command.arg("--waldir").arg(home);
+        }
+        let disk = self.inner.copy("pg_basebackup", command, disk, |_| ()).await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
         self.inner.mark_complete("base backup", disk).await
     }
 
-    pub(super) fn base_backup(&self, tunnel_dir: &Path) -> tokio::process::Command {
+    pub(super) fn base_backup(&self, tunnel_dir: &Path, rate: Option<u64>) -> tokio::process::Command {
         let inner = &self.inner;
         let mut command = spawn::command(&inner.pg.bin("pg_basebackup"), &inner.user, Signal::KILL);
         let connection = format!(
@@ -68,20 +76,59 @@ impl Instance {
             .arg(&inner.paths.data)
             .arg("-d")
             .arg(connection)
-            // Without a name, the slot that holds the WAL for the copy is a temporary one.
             .args(["--checkpoint=fast", "-X", "stream", "--no-password", "--no-manifest"])
-            // Flushed once, before the marker is set.
+            // The daemon flushes it before the marker is set.
             .args(["--no-sync", "--progress"]);
-        if let Some(rate) = inner.limits.seed_rate_kib_per_s {
-            command.arg(format!("--max-rate={rate}k"));
-        }
+        command.args(rate.map(|rate| format!("--max-rate={}k", rate >> 10)));
         command
+    }
+}
+
+impl Inner {
+    /// Runs a tool that copies onto `disk` and prints its progress.
+    pub(super) async fn copy(
+        &self,
+        program: &'static str,
+        command: tokio::process::Command,
+        disk: FileSystem,
+        mut on_message: impl FnMut(&str),
+    ) -> Result<FileSystem, InstanceError> {
+        self.seed.send_replace(CopyProgress::default());
+        let (began, mut line, mut progress) = (Instant::now(), String::new(), self.seed.subscribe());
+        let ended = CancellationToken::new();
+        let copy = async {
+            let _ended = ended.clone().drop_guard();
+            tool::run(program, command, SEED_DEADLINE, |text| {
+                on_message(text);
+                if let Some(now) = last_progress(&mut line, text) {
+                    self.seed
+                        .send_replace(CopyProgress { elapsed_ms: began.elapsed().as_millis() as u64, ..now });
+                }
+            })
+            .await
+        };
+        // Never cancelled after a success: only one flush learns of a write error.
+        let flush = async {
+            let (mut disk, mut flushed) = (disk, 0);
+            loop {
+                let grown = async {
+                    progress
+                        .wait_for(|now| now.done_bytes >= flushed + FLUSH_BYTES)
+                        .await
+                        .map(|now| now.done_bytes)
+                };
+                let Some(Ok(done)) = ended.run_until_cancelled(grown).await else { return Ok(disk) };
+                disk = blocking(program, move || disk.sync().map(|()| disk)).await?;
+                flushed = done;
+            }
+        };
+        tokio::try_join!(copy, flush).map(|((), disk)| disk)
     }
 }
 
 /// Reads lines such as `  12345/67890 kB (18%), 0/1 tablespace`, which end in a carriage return or a newline and
 /// may come in pieces, and returns the last one that is whole.
-fn last_progress(pending: &mut String, text: &str) -> Option<SeedProgress> {
+fn last_progress(pending: &mut String, text: &str) -> Option<CopyProgress> {
     /// No line of progress is longer; a message may be.
     const LINE_LIMIT_BYTES: usize = 4096;
     pending.push_str(text);
@@ -94,11 +141,11 @@ fn last_progress(pending: &mut String, text: &str) -> Option<SeedProgress> {
     found
 }
 
-fn parse_progress(line: &str) -> Option<SeedProgress> {
+fn parse_progress(line: &str) -> Option<CopyProgress> {
     let (done, rest) = line.trim_start().split_once('/')?;
     let (total, _) = rest.split_once(" kB")?;
     let bytes = |kib: &str| kib.trim().parse::<u64>().ok().map(|n| n.saturating_mul(1024));
-    Some(SeedProgress { done_bytes: bytes(done)?, total_bytes: bytes(total)? })
+    Some(CopyProgress { done_bytes: bytes(done)?, total_bytes: bytes(total)?, elapsed_ms: 0 })
 }
 
 #[cfg(test)]
@@ -111,11 +158,11 @@ mod tests {
         assert_eq!(last_progress(&mut pending, "waiting for checkpoint\n    0/307"), None);
         assert_eq!(
             last_progress(&mut pending, "20 kB (0%), 0/1 tablespace\r 15360/30720 kB (50%), 0/1 t"),
-            Some(SeedProgress { done_bytes: 0, total_bytes: 30720 * 1024 })
+            Some(CopyProgress { done_bytes: 0, total_bytes: 30720 * 1024, elapsed_ms: 0 })
         );
         assert_eq!(
             last_progress(&mut pending, "ablespace\r"),
-            Some(SeedProgress { done_bytes: 15360 * 1024, total_bytes: 30720 * 1024 })
+            Some(CopyProgress { done_bytes: 15360 * 1024, total_bytes: 30720 * 1024, elapsed_ms: 0 })
         );
     }
 }

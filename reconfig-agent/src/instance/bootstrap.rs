@@ -100,7 +100,7 @@ impl Instance {
         match (&wanted.restore, &wanted.template) {
             (Some(source), _) => self.inner.replay(source.copy.as_ref(), None).await?,
             (None, Some(sockets)) => {
-                tool::run("pg_basebackup", self.base_backup(sockets), SEED_DEADLINE, |_| ()).await?
+                tool::run("pg_basebackup", self.base_backup(sockets, None), SEED_DEADLINE, |_| ()).await?
             }
             (None, None) => self.inner.initdb().await?,
         }
@@ -140,6 +140,7 @@ impl Inner {
             files::remove_durably(&inner.paths.complete)?;
             files::remove(&inner.paths.promoting)?;
             files::remove_tree(&inner.paths.data)?;
+            inner.paths.remove_wal_home()?;
             *inner.storage_failure.lock() = None;
             inner.paths.forget_faults()?;
             inner.paths.prepare(&inner.user)?;
@@ -157,6 +158,7 @@ impl Inner {
         let inner = self.clone();
         blocking("marking the data complete", move || {
             disk.sync()?;
+            inner.sync_wal_disk()?;
             let text = format!("{how} by PostgreSQL {}\n", inner.pg.version());
             files::replace(&inner.paths.complete, &text, Durability::Durable, None)
         })

@@ -157,7 +157,10 @@ impl Inner {
         );
         let _only_writer = self.epoch_writer.lock().await;
         let session = self.sessions.fresh(SqlPurpose::Local, deadline).await?;
-        session.rows(EPOCH, &format!("SET application_name = {EPOCH_WRITER}")).await?;
+        // A scan of the WAL must be able to read the row.
+        session
+            .rows(EPOCH, &format!("SET application_name = {EPOCH_WRITER}; SET wal_compression = off"))
+            .await?;
         if !session.rows(EPOCH, &update).await?.is_empty() {
             return Ok(());
         }

@@ -42,6 +42,17 @@ impl DiskSpace {
         self.free_bytes < if was_full { RECOVERED_BYTES } else { FULL_BYTES }
     }
 
+    /// The WAL that an instance may keep for absent replicas and the archive, if it has `held` bytes now. It gets half of
+    /// what is free above a reserve, and gives some back once the reserve is touched, before writers are throttled.
+    pub fn wal_budget(self, held: u64) -> u64 {
+        let reserve = (self.total_bytes / 5).min(20 << 30);
+        let budget = match self.free_bytes.checked_sub(reserve) {
+            Some(spare) => held + spare / 2,
+            None => held.saturating_sub(reserve - self.free_bytes),
+        };
+        budget.max((self.total_bytes / 8).min(2 << 30))
+    }
+
     pub fn is_scarce(self) -> bool {
         self.free_bytes < SCARCE_BYTES.min(self.total_bytes / 10)
     }
@@ -59,6 +70,17 @@ mod tests {
         assert!(free(10_000).is_scarce() && !free(10_300).is_scarce());
         let small = DiskSpace { total_bytes: 1 << 30, free_bytes: 200 << 20 };
         assert!(!small.is_scarce(), "a tenth of a small one");
+    }
+
+    #[test]
+    fn wal_may_fill_the_disk_up_to_a_reserve() {
+        let budget = |free: u64, held: u64| {
+            DiskSpace { total_bytes: 2 << 40, free_bytes: free << 30 }.wal_budget(held << 30) >> 30
+        };
+        assert_eq!(
+            [budget(1_020, 1), budget(20, 1_001), budget(15, 1_006), budget(1, 1)],
+            [501, 1_001, 1_001, 2]
+        );
     }
 
     #[test]

@@ -39,6 +39,11 @@ pub enum InstanceError {
     #[error("the data directory is not complete: it was never bootstrapped or seeded to its end")]
     Incomplete,
 
+    #[error(
+        "pg_wal is a link that Quorate did not make; hint: move the directory back, and set wal_dir in the node's file"
+    )]
+    ForeignWalLink,
+
     #[error("the data cannot be trusted: {0}")]
     Unusable(String),
 

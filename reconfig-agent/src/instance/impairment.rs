@@ -2,8 +2,7 @@
 
 use super::{Instance, InstanceError};
 use crate::decide::replay::ReplaySample;
-use crate::tunnel::StandbyStatus;
-use std::sync::Arc;
+use crate::tunnel::Downstream;
 use std::time::Duration;
 
 /// A standby that receives WAL but flushes none for this long has a full or hung disk.
@@ -12,9 +11,10 @@ const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Instance {
     /// Call this once, before the first start.
-    pub fn set_tunnel_status(&self, tunnel: Arc<StandbyStatus>) {
+    pub fn set_tunnel(&self, tunnel: &Downstream) {
         // An instance has only one tunnel.
-        let _ = self.inner.tunnel.set(tunnel);
+        let _ = self.inner.tunnel.set(tunnel.standby_status());
+        let _ = self.inner.wal_source.set(tunnel.wal_source());
     }
 
     /// Whether this standby needs WAL that its primary has recycled, and so can never stream.
@@ -26,6 +26,9 @@ impl Instance {
     pub fn impairment(&self, leads: bool) -> Option<String> {
         if let Some(missing) = self.inner.pg.missing() {
             return Some(missing.to_string());
+        }
+        if let Some(error) = &*self.inner.launch_error.lock() {
+            return Some(format!("it cannot be started: {error}"));
         }
         if let Some(refusal) = &*self.inner.refusal.lock() {
             return Some(format!("it takes no new sessions: {refusal}"));
@@ -74,7 +77,7 @@ impl Instance {
             paused: row.is_true(0)?,
             receiver_hangs: stuck || row.is_true(1)? && !streaming,
             streaming,
-            received: row.maybe(2)?,
+            received: row.maybe(2)?.map(|received| self.inner.backlog.at_least(received)),
             replayed: row.maybe(3)?,
         }))
     }

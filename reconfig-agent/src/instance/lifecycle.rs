@@ -4,8 +4,10 @@ use super::error::InstanceError;
 use super::files::{self, blocking};
 use super::process::{self, PostmasterState};
 use super::settings::InstanceSettings;
+use super::tuning::TunedValues;
 use super::{Inner, Instance, StopMode, callers, orphan, start_turns, unfilled_segment};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_model::settings::fixed::fixed_because;
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,8 +43,13 @@ impl Instance {
                 *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
             }
             let start = async {
-                self.inner.prepare(StartRole::Standby).await?;
-                process::launch(&self.inner).await?;
+                let launch = async {
+                    self.inner.prepare(StartRole::Standby).await?;
+                    process::launch(&self.inner).await
+                };
+                let launched = launch.await;
+                *self.inner.launch_error.lock() = launched.as_ref().err().map(ToString::to_string);
+                launched?;
                 self.inner.wait_until_answering(START_DEADLINE).await
             };
             let is_restart = self.inner.was_started.swap(true, Ordering::Relaxed);
@@ -76,6 +83,7 @@ impl Instance {
             files::remove_tree(&aside)?;
             if paths.root.exists() {
                 files::remove_durably(&paths.complete)?;
+                paths.remove_wal_home()?;
                 std::fs::rename(&paths.root, &aside)
                     .map_err(InstanceError::file("moving aside", &paths.root))?;
             }
@@ -105,13 +113,19 @@ impl Inner {
         let inner = self.clone();
         blocking("selecting the programs", move || inner.pg.select()).await?;
         self.choose_capacity(role).await;
+        self.backlog.forget().await;
         let inner = self.clone();
         blocking("preparing the data directory", move || {
             inner.paths.prepare(&inner.user)?;
-            orphan::clear(&inner.paths)?;
+            orphan::clear(&inner.paths)
+        })
+        .await?;
+        self.place_wal().await?;
+        let inner = self.clone();
+        blocking("preparing the data directory", move || {
             // Not fatal: PostgreSQL gives the better error for unreadable WAL.
             if role == StartRole::Standby
-                && let Err(error) = unfilled_segment::clear(&inner.paths.data.join("pg_wal"))
+                && let Err(error) = unfilled_segment::clear(&inner.paths.wal())
             {
                 tracing::warn!(%error, "the check for partly received WAL segments failed");
             }
@@ -134,6 +148,8 @@ impl Inner {
 
     /// Blocking.
     pub fn write_settings(&self) -> Result<(), InstanceError> {
+        self.measure_wal_budget()?;
+        self.tuning.lock().begin_start();
         let ident = callers::ident(self.pg.version(), &self.user, &self.roles.lock());
         for (name, text) in [("pg_hba.conf", callers::hba()), (callers::IDENT_FILE, ident)] {
             files::replace(
@@ -147,13 +163,18 @@ impl Inner {
         self.settings(&sync_names).write_all(&self.user)
     }
 
+    /// Blocking.
     pub fn settings<'a>(&'a self, sync_names: &'a str) -> InstanceSettings<'a> {
+        let TunedValues { mut parameters, disk_use, wal_budget_mib } = self.tuning.lock().written.clone();
+        parameters.retain(|name, _| fixed_because(name).is_none() && self.pg.has_parameter(name));
         InstanceSettings {
             paths: &self.paths,
             replica: self.replica,
             limits: &self.limits,
             capacity: self.capacity(),
-            disk_use: *self.disk_use.lock(),
+            disk_use,
+            wal_budget_mib,
+            parameters,
             version: self.pg.version(),
             has_statement_statistics: self.pg.has_extension(super::settings::STATEMENT_STATISTICS),
             sync_names,

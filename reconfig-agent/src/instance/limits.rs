@@ -1,6 +1,7 @@
 //! Resource limits of an instance.
 
 use quorate_model::capacity::{Capacity, RESERVED_CONNECTIONS};
+use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceLimits {
@@ -13,12 +14,12 @@ pub struct InstanceLimits {
     pub max_wal_size_mib: u32,
     /// Log kept for replicas that come back and for pg_rewind, beyond what slots ask for.
     pub wal_keep_size_mib: u32,
-    /// The most WAL that an absent replica's slot may retain.
-    pub max_slot_wal_keep_size_mib: u32,
+    /// The most WAL that an absent replica's slot may retain. `None`: what its disk has room for.
+    pub max_slot_wal_keep_size_mib: Option<u32>,
     pub wal_sender_timeout_ms: u32,
     pub wal_receiver_timeout_ms: u32,
-    /// Rate limit of a base backup; `None` is unlimited.
-    pub seed_rate_kib_per_s: Option<u32>,
+    /// How much longer than usual the instance may fail its probes.
+    pub patience: Duration,
 }
 
 impl Default for InstanceLimits {
@@ -27,13 +28,13 @@ impl Default for InstanceLimits {
             capacity: Capacity::default(),
             reserved_connections: RESERVED_CONNECTIONS,
             max_replication_slots: 16,
-            shared_buffers_mib: 64,
-            max_wal_size_mib: 512,
+            shared_buffers_mib: 128,
+            max_wal_size_mib: 1024,
             wal_keep_size_mib: 256,
-            max_slot_wal_keep_size_mib: 2048,
+            max_slot_wal_keep_size_mib: None,
             wal_sender_timeout_ms: 30_000,
             wal_receiver_timeout_ms: 30_000,
-            seed_rate_kib_per_s: None,
+            patience: Duration::ZERO,
         }
     }
 }

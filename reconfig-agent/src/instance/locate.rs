@@ -31,6 +31,7 @@ pub(super) struct Installation {
     libraries: Vec<PathBuf>,
     /// `None` if their directory was not found.
     pub extensions: Option<PathBuf>,
+    pub parameter_names: std::sync::OnceLock<std::collections::BTreeSet<String>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +80,10 @@ impl Postgres {
     /// A program of the preferred installation.
     pub fn bin(&self, name: &str) -> PathBuf {
         self.installations[0].bin.join(name)
+    }
+
+    pub(super) fn installations(&self) -> impl Iterator<Item = &Installation> {
+        self.installations.iter()
     }
 
     pub(super) fn of_major(&self, major: u32) -> Option<&Installation> {
@@ -146,7 +151,7 @@ fn inspect(directory: &Path) -> Result<Installation, String> {
     }
     let libraries = collations::loaded_libraries(&String::from_utf8_lossy(&output.stderr));
     let extensions = offers::extension_directory(&bin, version.major);
-    Ok(Installation { bin, version, libraries, extensions })
+    Ok(Installation { parameter_names: Default::default(), bin, version, libraries, extensions })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //! tenant's verifier but never the password.
 
 mod archiving;
+mod backlog;
 mod base_backup;
 mod bootstrap;
 mod callers;
@@ -24,7 +25,6 @@ mod collations;
 mod commit;
 mod control;
 mod disk_space;
-mod disk_use;
 mod error;
 pub mod files;
 mod growing_pause;
@@ -33,10 +33,11 @@ mod impairment;
 mod lifecycle;
 mod limits;
 mod locate;
-mod lost_slots;
+mod log_filter;
 mod observe;
 mod offers;
 mod orphan;
+mod parameter_check;
 mod paths;
 mod patience;
 mod position;
@@ -46,8 +47,10 @@ mod promote;
 mod proof;
 mod restore;
 mod rewind;
+mod server_log;
 mod session;
 mod settings;
+mod slots;
 mod spawn;
 mod stall;
 mod start_turns;
@@ -58,15 +61,18 @@ mod tenant_users;
 mod tests;
 mod tool;
 mod torn_record;
+mod tuning;
 mod unfilled_segment;
 mod unusable;
 mod user;
 mod version;
+mod wal_directory;
+mod wal_receiver;
 mod wal_scan;
 mod without_sql;
 
 pub use archiving::LogIdentity;
-pub use base_backup::SeedProgress;
+pub use base_backup::SeedOptions;
 pub use bootstrap::Bootstrap;
 pub use disk_space::DiskSpace;
 pub use error::InstanceError;
@@ -74,6 +80,7 @@ pub use lifecycle::DROPPED_SUFFIX;
 pub use limits::InstanceLimits;
 pub use locate::{LocateError, Postgres};
 pub use observe::{InstanceProgress, PrimaryFigures, StandbyRow};
+pub use parameter_check::ParameterFault;
 pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
 pub use process::PostmasterState;
 pub use programs::data_major;
@@ -82,14 +89,15 @@ pub use proof::{PROOF_DIRECTORY, ProvedCopy};
 pub use quorate_pg_files::{no_links, wal};
 pub use restore::{ArchivedCopy, RestoreSource};
 pub use settings::{DiskUse, SUPERUSER};
+pub use slots::PrimaryCheck;
 pub use tenant_users::TenantUsers;
 pub use user::{OsUser, UserError};
 pub use version::Version;
 
-use crate::tunnel::StandbyStatus;
+use crate::tunnel::{StandbyStatus, WalSource};
 use parking_lot::Mutex;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
-use quorate_model::{DatabaseId, ReplicaId};
+use quorate_model::{CopyProgress, DatabaseId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -118,7 +126,8 @@ struct Inner {
     replica: ReplicaId,
     paths: Paths,
     limits: InstanceLimits,
-    disk_use: Mutex<DiskUse>,
+    tuning: Mutex<tuning::Tuning>,
+    log_rules: Arc<server_log::LogRules>,
     start_values: Mutex<capacity::StartValues>,
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
@@ -134,7 +143,11 @@ struct Inner {
     storage_failure: Mutex<Option<String>>,
     /// The error with which the instance keeps refusing the probe's new sessions.
     refusal: Mutex<Option<String>>,
+    /// Why the latest start did not get as far as PostgreSQL.
+    launch_error: Mutex<Option<String>>,
     tunnel: OnceLock<Arc<StandbyStatus>>,
+    wal_source: OnceLock<WalSource>,
+    backlog: backlog::Backlog,
     sessions: session::SqlSessionPool,
     /// See [`callers`].
     roles: Mutex<BTreeSet<String>>,
@@ -150,7 +163,7 @@ struct Inner {
     /// Held from writing the epoch row until it is visible.
     epoch_writer: tokio::sync::Mutex<()>,
     without_sql: without_sql::WithoutSql,
-    seed: watch::Sender<SeedProgress>,
+    seed: watch::Sender<CopyProgress>,
     size: observe::SizeCache,
     timeline: observe::TimelineCache,
 }
@@ -170,9 +183,10 @@ impl Instance {
             database,
             replica,
             sessions: session::SqlSessionPool::new(paths.sockets.clone()),
+            tuning: Mutex::new(tuning::Tuning::load(&paths)),
+            log_rules: Arc::default(),
             paths,
             limits,
-            disk_use: Mutex::default(),
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),
@@ -182,7 +196,10 @@ impl Instance {
             postmaster: Mutex::new(None),
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),
+            launch_error: Mutex::new(None),
             tunnel: OnceLock::new(),
+            wal_source: OnceLock::new(),
+            backlog: backlog::Backlog::default(),
             roles: Mutex::default(),
             listing_roles: tokio::sync::Mutex::new(()),
             sync_names: Mutex::new(SENTINEL_SYNC_NAMES.to_owned()),
@@ -191,7 +208,7 @@ impl Instance {
             horizon: Mutex::new(None),
             epoch_writer: tokio::sync::Mutex::new(()),
             without_sql: without_sql::WithoutSql::default(),
-            seed: watch::Sender::new(SeedProgress::default()),
+            seed: watch::Sender::new(CopyProgress::default()),
             size: observe::SizeCache::default(),
             timeline: observe::TimelineCache::default(),
         };
@@ -221,8 +238,8 @@ impl Instance {
         self.inner.process.subscribe()
     }
 
-    /// How far a base backup under way has come.
-    pub fn seed_progress(&self) -> watch::Receiver<SeedProgress> {
+    /// How far a base backup or a rewind has come.
+    pub fn seed_progress(&self) -> watch::Receiver<CopyProgress> {
         self.inner.seed.subscribe()
     }
 }

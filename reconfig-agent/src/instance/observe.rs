@@ -1,19 +1,16 @@
-//! Queries a running instance's progress and manages its replication slots.
+//! Queries a running instance's progress.
 
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
 use super::session::{SqlPurpose, within};
 use super::{Inner, Instance};
 use parking_lot::Mutex;
-use postgres_protocol::escape::escape_literal;
-use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
-use std::collections::BTreeSet;
+use quorate_model::{Epoch, Lsn, Position, Timeline};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const QUICK: Duration = Duration::from_secs(2);
-const SLOTS_DEADLINE: Duration = Duration::from_secs(10);
-const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(120);
+const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(3600);
 /// Adding up the sizes of files costs a stat each.
 const SIZE_MAX_AGE: Duration = Duration::from_secs(5);
 /// While less than this much log was written, the size is measured rarely. Unlogged tables grow without any.
@@ -28,6 +25,8 @@ pub struct InstanceProgress {
     pub replay_lsn: Option<Lsn>,
     /// A primary's flush LSN, or the greater of a standby's receive and replay LSNs.
     pub flush_lsn: Lsn,
+    /// Whole records follow the last replayed one.
+    pub has_backlog: bool,
     /// Of the last record written or replayed.
     pub timeline: Timeline,
     pub epoch: Epoch,
@@ -121,14 +120,16 @@ impl Instance {
             .collect()
     }
 
-    /// Creates missing or lost slots and drops those of replicas not in `names`. A new slot reserves WAL at
-    /// once on a primary, but not on a standby. Returns false if the caller must retry, for example because a
-    /// walsender still uses an unwanted slot.
-    pub async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
-        if self.inner.without_sql.is_active() {
-            return Ok(false);
-        }
-        within("arranging the slots", SLOTS_DEADLINE, self.inner.ensure_slots(names)).await
+    /// The role and the age in seconds of the tenant's oldest transaction, if that is older than `limit`.
+    pub async fn long_transaction(&self, limit: Duration) -> Result<Option<(String, u64)>, InstanceError> {
+        let oldest = format!(
+            "SELECT usename, extract(epoch FROM clock_timestamp() - xact_start)::int8 FROM pg_stat_activity \
+             WHERE backend_type = 'client backend' AND datname <> current_database() \
+                 AND xact_start < clock_timestamp() - interval '{} ms' ORDER BY xact_start LIMIT 1",
+            limit.as_millis()
+        );
+        let rows = self.inner.sessions.rows("looking for long transactions", &oldest, QUICK).await?;
+        rows.first().map(|row| Ok((row.text(0).unwrap_or_default().to_owned(), row.get(1)?))).transpose()
     }
 
     pub async fn checkpoint(&self) -> Result<(), InstanceError> {
@@ -158,6 +159,7 @@ impl Inner {
                 receive_lsn: Some(lsn),
                 replay_lsn: None,
                 flush_lsn: lsn,
+                has_backlog: false,
                 timeline,
                 epoch,
                 size_bytes: self.size.0.lock().bytes,
@@ -167,13 +169,17 @@ impl Inner {
         let in_recovery = row.is_true(3)?;
         let (receive_lsn, replay_lsn) = (row.maybe(4)?, row.maybe(5)?);
         let (flush_lsn, timeline) = if in_recovery {
-            let farthest = receive_lsn.max(replay_lsn).unwrap_or_default();
+            let farthest = self.backlog.at_least(receive_lsn.max(replay_lsn).unwrap_or_default());
             (farthest, self.replayed_timeline().await?)
         } else {
             (row.lsn(6)?, timeline_of(&row, 7)?)
         };
+        let replayed = replay_lsn.filter(|_| in_recovery).unwrap_or(flush_lsn);
+        let stands = std::mem::replace(&mut self.backlog.known.lock().sampled_replay, replayed) == replayed;
+        let has_backlog = replayed < flush_lsn && !(stands && self.is_last(replayed, flush_lsn).await?);
         Ok(InstanceProgress {
             in_recovery,
+            has_backlog,
             receive_lsn,
             replay_lsn,
             flush_lsn,
@@ -207,41 +213,6 @@ impl Inner {
         const SIZE: &str = "SELECT coalesce(sum(pg_database_size(oid)), 0) FROM pg_database \
             WHERE datname NOT IN (current_database(), 'template0', 'template1')";
         self.sessions.row("measuring the size", SIZE, SIZE_MAX_AGE).await?.get(0)
-    }
-
-    async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
-        const WHAT: &str = "arranging the slots";
-        const SLOTS: &str = "SELECT slot_name, active, restart_lsn IS NOT NULL, (wal_status = 'lost') IS TRUE \
-            FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
-        let found = self.sessions.rows(WHAT, SLOTS, SLOTS_DEADLINE).await?;
-        let reserve = !self.is_in_recovery(SLOTS_DEADLINE).await?;
-        let mut present = BTreeSet::new();
-        let mut statements = Vec::new();
-        let mut all_gone = true;
-        for row in &found {
-            let name = row.text(0).unwrap_or_default();
-            let ours = ReplicaId::from_standby_name(name).is_some();
-            // A former primary's slots would retain WAL forever, because nothing streams from a standby.
-            let holds_in_vain = !reserve && row.is_true(2)?;
-            let is_lost = row.is_true(3)?;
-            let is_spare = ours && (!names.contains(name) || holds_in_vain || is_lost);
-            let in_use = row.is_true(1)?;
-            all_gone &= !(is_spare && in_use);
-            if is_spare && !in_use {
-                let name = escape_literal(name);
-                statements.push(format!("SELECT pg_drop_replication_slot({name})"));
-            } else {
-                present.insert(name.to_owned());
-            }
-        }
-        for name in names.difference(&present) {
-            let name = escape_literal(name);
-            statements.push(format!("SELECT pg_create_physical_replication_slot({name}, {reserve})"));
-        }
-        for statement in statements {
-            self.sessions.rows(WHAT, &statement, SLOTS_DEADLINE).await?;
-        }
-        Ok(all_gone)
     }
 }
 

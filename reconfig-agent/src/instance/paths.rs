@@ -48,6 +48,8 @@ pub struct Paths {
     pub rewound: PathBuf,
     /// Marks the data as unusable and holds the reason.
     pub distrusted: PathBuf,
+    /// Where its WAL belongs, if the node has a directory for WAL. See [`Paths::wal`] for where it is.
+    pub wal_home: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +78,7 @@ impl Paths {
             rewinding: root.join("rewinding"),
             rewound: root.join("rewound"),
             distrusted: root.join("distrusted"),
+            wal_home: None,
             root,
         };
         for path in [&paths.root, &paths.sockets, &paths.tunnel] {
@@ -100,6 +103,11 @@ impl Paths {
         sockets.pop();
         sockets.push(quorate_model::tenants::SERVER_DATABASE_SOCKETS);
         Paths { sockets: sockets.into(), ..self }
+    }
+
+    /// The parameters of the latest start that succeeded.
+    pub fn last_good_parameters(&self) -> PathBuf {
+        self.root.join("parameters")
     }
 
     /// A directory for trial starts. Like the sockets, it needs no room on the replica's disk.

@@ -10,6 +10,8 @@
 //! 3. replay has passed every complete record. A stream may end inside a record, which its length reveals
 //!    (see [`super::wal`]).
 //!
+//! If replay takes long, the files tell the same after the first condition ([`super::backlog`]).
+//!
 //! The caller must keep the tunnel cut, or the result is only a snapshot.
 
 use super::error::InstanceError;
@@ -17,18 +19,21 @@ use super::files::blocking;
 use super::growing_pause::GrowingPause;
 use super::session::{SqlRow, SqlSession, within};
 use super::wal::{self, Segments, Tail};
+use super::wal_scan::LogEnd;
 use super::{Inner, Instance, PostmasterState, identify};
 use quorate_model::{Epoch, Lsn, Position, Timeline};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A fence waits for this answer; one that takes longer is asked for again.
 pub const POSITION_DEADLINE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(1);
 /// Lagging replay may be sleeping for `wal_retrieve_retry_interval`. A reload after this many polls wakes it.
 const WAKE_AFTER_POLLS: u32 = 8;
+/// A standby that keeps up has replayed everything by then.
+const SCAN_AFTER: Duration = Duration::from_millis(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const WHAT: &str = "finding the end of the log";
 
@@ -46,7 +51,7 @@ pub const EPOCH_ROW: &str = "SELECT data_loss, primary_epoch, config FROM quorat
 impl Instance {
     /// The end of this replica's WAL. A standby's tunnel must be cut.
     pub async fn position(&self) -> Result<Position, InstanceError> {
-        within(WHAT, POSITION_DEADLINE, self.inner.position()).await
+        within(WHAT, POSITION_DEADLINE, self.inner.position()).await.map(|(position, _)| position)
     }
 }
 
@@ -70,7 +75,8 @@ fn replay_status(detached: bool, receive: Option<Lsn>, replay: Option<Lsn>) -> R
 }
 
 impl Inner {
-    pub(super) async fn position(self: &Arc<Self>) -> Result<Position, InstanceError> {
+    /// With what the files hold, if it was found in them.
+    pub(super) async fn position(self: &Arc<Self>) -> Result<(Position, Option<LogEnd>), InstanceError> {
         // Asking a starting server would only fill its log.
         let _ = self
             .process
@@ -78,14 +84,16 @@ impl Inner {
             .wait_for(|state| !matches!(state, PostmasterState::Starting { .. }))
             .await;
         if let Some(end) = self.end_without_sql().await? {
-            return Ok(end.position);
+            return Ok((end.position, Some(end)));
         }
+        // The cut ends the daemon's own receiver.
+        drop(self.backlog.receiving.lock().await);
         let session = self.answering().await?;
         let first = session.repeated_row(WHAT, STATUS_QUERY).await?;
         let position = if first.is_true(0)? {
             self.standby_position(&session, !first.is_true(1)?).await?
         } else {
-            self.primary_position(&session).await?
+            (self.primary_position(&session).await?, None)
         };
         self.sessions.keep(session);
         Ok(position)
@@ -106,19 +114,13 @@ impl Inner {
         }
     }
 
+    /// Uses the LSNs of a poll after the one that found the receiver gone.
     async fn standby_position(
         self: &Arc<Self>,
         session: &SqlSession,
-        detached: bool,
-    ) -> Result<Position, InstanceError> {
-        let lsn = self.end_of_log(session, detached).await?;
-        let (epoch, timeline) = tokio::join!(session.row(WHAT, EPOCH_ROW), self.replayed_timeline());
-        Ok(Position { epoch: epoch_of(&epoch?, 0)?, lsn, timeline: timeline? })
-    }
-
-    /// Uses the LSNs of a poll after the one that found the receiver gone.
-    async fn end_of_log(&self, session: &SqlSession, mut detached: bool) -> Result<Lsn, InstanceError> {
-        let poll = GrowingPause::from(POLL);
+        mut detached: bool,
+    ) -> Result<(Position, Option<LogEnd>), InstanceError> {
+        let (poll, began) = (GrowingPause::from(POLL), Instant::now());
         for look in 0u32.. {
             if look == WAKE_AFTER_POLLS {
                 self.reload();
@@ -126,27 +128,39 @@ impl Inner {
             let row = session.repeated_row(WHAT, STATUS_QUERY).await?;
             let was_detached = detached;
             detached = !row.is_true(1)?;
-            match replay_status(was_detached && detached, row.maybe(2)?, row.maybe(3)?) {
-                ReplayStatus::End(lsn) => return Ok(lsn),
-                ReplayStatus::More { replay, receive } if self.is_last(replay, receive).await? => {
-                    return Ok(replay);
-                }
+            let receive = row.maybe(2)?.map(|receive| self.backlog.at_least(receive));
+            let lsn = match replay_status(was_detached && detached, receive, row.maybe(3)?) {
+                ReplayStatus::End(lsn) => lsn,
+                ReplayStatus::More { replay, receive } if self.is_last(replay, receive).await? => replay,
                 // The next poll is valid, so there is no need to sleep.
                 ReplayStatus::NotYet if detached && !was_detached => continue,
-                ReplayStatus::More { .. } | ReplayStatus::NotYet => poll.pause().await,
-            }
+                ReplayStatus::More { .. } | ReplayStatus::NotYet => {
+                    if detached && began.elapsed() > SCAN_AFTER {
+                        match self.end_of_backlog().await {
+                            Ok(end) => return Ok((end.position, Some(end))),
+                            Err(error) => {
+                                tracing::debug!(replica = %self.replica, %error, "the backlog was not read")
+                            }
+                        }
+                    }
+                    poll.pause().await;
+                    continue;
+                }
+            };
+            let (epoch, timeline) = tokio::join!(session.row(WHAT, EPOCH_ROW), self.replayed_timeline());
+            return Ok((Position { epoch: epoch_of(&epoch?, 0)?, lsn, timeline: timeline? }, None));
         }
         Err(InstanceError::Timeout { what: WHAT, after: POSITION_DEADLINE })
     }
 
     /// Whether replay cannot pass what follows the last replayed record.
-    async fn is_last(&self, replay: Lsn, receive: Lsn) -> Result<bool, InstanceError> {
-        let pg_wal = self.paths.data.join("pg_wal");
+    pub async fn is_last(&self, replay: Lsn, receive: Lsn) -> Result<bool, InstanceError> {
+        let pg_wal = self.paths.wal();
         match blocking(WHAT, move || tail(&pg_wal, replay, receive)).await? {
             Tail::Whole { .. } => Ok(false),
             Tail::Partial => Ok(true),
             Tail::Invalid => {
-                tracing::warn!(database = %self.database, replica = %self.replica, %replay, %receive, "no record follows the last replayed one");
+                tracing::debug!(database = %self.database, replica = %self.replica, %replay, %receive, "no record follows the last replayed one");
                 Ok(true)
             }
         }
@@ -169,7 +183,7 @@ impl Inner {
 
     /// The highest timeline in `pg_wal`, and whether a promotion was begun and not finished.
     pub async fn timeline_in_files(&self) -> Result<(Timeline, bool), InstanceError> {
-        let pg_wal = self.paths.data.join("pg_wal");
+        let pg_wal = self.paths.wal();
         let promoting = self.paths.promoting.clone();
         blocking(WHAT, move || Ok((highest_timeline(&pg_wal)?, promoting.exists()))).await
     }

@@ -6,6 +6,7 @@ mod startup_probe;
 
 use super::error::InstanceError;
 use super::patience::Asked;
+use super::server_log::ServerLog;
 use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
 use super::{Inner, files, orphan, spawn};
@@ -107,11 +108,9 @@ impl Drop for QuitOnDrop {
 
 /// Starts `postgres` and its watcher task on a prepared data directory.
 pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
-    let log = open_log(&inner.paths.log)?;
     let mut command = spawn::command(&inner.pg.bin("postgres"), &inner.user, Signal::QUIT);
     command.arg("-D").arg(&inner.paths.data);
-    spawn::output_to(&mut command, &log).map_err(InstanceError::file("opening", &inner.paths.log))?;
-    let log_from = log.metadata().map(|meta| meta.len()).unwrap_or(0);
+    let log = ServerLog::attach(inner, &mut command)?;
     let child = spawn::spawn(command).await?;
     let pid = child.id().ok_or(InstanceError::NotRunning)?;
     let postmaster = Arc::new(PostmasterProcess::new(pid).inspect_err(|_| spawn::kill_group(Some(pid)))?);
@@ -121,22 +120,25 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     *inner.refusal.lock() = None;
     inner.process.send_replace(PostmasterState::Starting { pid });
     tracing::info!(database = %inner.database, replica = %inner.replica, pid, "postmaster started");
-    tokio::spawn(watch(inner.clone(), postmaster, child, log_from));
+    tokio::spawn(watch(inner.clone(), postmaster, child, log));
     Ok(())
 }
 
-async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child: Child, log_from: u64) {
+async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child: Child, log: Arc<ServerLog>) {
     let quit_on_drop = QuitOnDrop(postmaster.clone());
     let status = tokio::select! {
         biased;
         status = child.wait() => status,
         never = probe_forever(&inner, &postmaster) => match never {},
+        never = inner.receive_during_replay() => match never {},
     };
     // The child is reaped, so the signal has no effect.
     drop(quit_on_drop);
     *inner.postmaster.lock() = None;
     inner.sessions.clear();
     inner.without_sql.end();
+    let log_from = log.from;
+    let _ = tokio::time::timeout(PROBE_DEADLINE, log.flush()).await;
     let failure = end_of_log(&inner.paths.log, log_from, super::unusable::LOG_SEARCH_BYTES)
         .and_then(|text| super::unusable::storage_failure(&text).map(str::to_owned));
     if let Some(failure) = &failure {
@@ -146,9 +148,12 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     let (database, replica, pid) = (inner.database, inner.replica, postmaster.pid);
     if postmaster.stopping.load(Ordering::Acquire) {
         tracing::info!(%database, %replica, pid, "postmaster stopped");
+        inner.tuning.lock().end_run(None);
         inner.process.send_replace(PostmasterState::Down);
         return;
     }
+    let is_refusal = matches!(*inner.process.borrow(), PostmasterState::Starting { .. })
+        && status.as_ref().is_ok_and(|status| status.code().is_some());
     let status = match status {
         Ok(status) => status.to_string(),
         Err(e) => e.to_string(),
@@ -161,6 +166,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
         None => status,
     };
     tracing::warn!(%database, %replica, pid, reason, "postmaster ended");
+    inner.tuning.lock().end_run(is_refusal.then_some(&reason));
     inner.process.send_replace(PostmasterState::Exited { reason, at });
 }
 
@@ -173,6 +179,8 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
     let admitted = asked.answer(PROBE_DEADLINE, inner.admit_roles(&first)).await;
     let mut session = matches!(admitted, Some(Ok(()))).then_some(first);
     inner.process.send_replace(PostmasterState::Running { pid });
+    inner.remember_parameters();
+    let mut answered = Instant::now();
     let (mut looked, mut is_standby) = (Instant::now(), false);
     let mut renewal = SessionRenewal::new(pid);
     let mut stall = Stall::default();
@@ -215,7 +223,15 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
             None => !stall.is_known(),
         };
         let answers = answer.is_some() && writes;
-        let now = if answers { PostmasterState::Running { pid } } else { PostmasterState::Hung { pid } };
+        if answers {
+            answered = Instant::now();
+        }
+        let is_excused = answered.elapsed() < inner.limits.patience;
+        let now = if answers || is_excused {
+            PostmasterState::Running { pid }
+        } else {
+            PostmasterState::Hung { pid }
+        };
         inner.process.send_if_modified(|state| {
             let changed = *state != now;
             if changed {
@@ -283,6 +299,7 @@ pub async fn stop(
     const KILL_GRACE: Duration = Duration::from_secs(10);
     let running = inner.postmaster.lock().clone();
     let Some(postmaster) = running else {
+        inner.backlog.forget().await;
         inner.process.send_if_modified(|state| {
             let changed = matches!(state, PostmasterState::Exited { .. });
             if changed {
@@ -316,6 +333,7 @@ pub async fn stop(
     if !ended {
         return Err(InstanceError::Timeout { what: "stopping the instance", after: deadline });
     }
+    inner.backlog.forget().await;
     let data = inner.paths.data.clone();
     let pids = files::blocking("stopping the instance", move || Ok(orphan::kill_all(&data))).await?;
     if pids.is_empty() { Ok(()) } else { Err(InstanceError::Leftovers { pids }) }

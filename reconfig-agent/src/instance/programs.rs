@@ -57,6 +57,11 @@ impl InstancePrograms {
         directory.is_some_and(|directory| super::offers::has_extension(directory, name))
     }
 
+    /// Blocking.
+    pub fn has_parameter(&self, name: &str) -> bool {
+        self.postgres.of_major(self.major()).is_some_and(|found| found.has_parameter(name))
+    }
+
     /// Never another major's program: if the right one is missing, the path does not exist.
     pub fn bin(&self, name: &str) -> PathBuf {
         let major = self.major();

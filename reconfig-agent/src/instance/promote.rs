@@ -22,8 +22,8 @@ use std::time::Duration;
 /// Ending recovery copies one segment and flushes it; storage that is slow for this long is not fit for a primary.
 pub const PROMOTE_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(2);
-/// The WAL has been replayed to its end when a replica is elected, so this is known at once.
-const HORIZON_DEADLINE: Duration = Duration::from_millis(200);
+/// The end of the WAL was found when the replica was elected, so this is known at once.
+const HORIZON_DEADLINE: Duration = Duration::from_millis(500);
 const WHAT: &str = "promoting";
 const QUICK: Duration = Duration::from_secs(5);
 
@@ -54,10 +54,14 @@ impl Instance {
 impl Inner {
     async fn promote(self: &Arc<Self>) -> Result<Promotion, InstanceError> {
         if self.is_in_recovery(QUICK).await? {
+            self.wait_for_received_timeline().await?;
             let mark = self.paths.promoting.clone();
-            blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
             let horizon = self.find_horizon().await;
-            *self.horizon.lock() = horizon;
+            // An earlier attempt found it before the marker kept the files from being read.
+            if horizon.is_some() || !mark.exists() {
+                *self.horizon.lock() = horizon;
+            }
+            blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
             self.signal_promotion().await?;
             let promoted = async {
                 let poll = GrowingPause::from(POLL);
@@ -78,6 +82,20 @@ impl Inner {
         self.read_history().await
     }
 
+    /// Recovery learns of a timeline only when a walreceiver fails. Promoted before that, it would end at the fork, and
+    /// lose the commits that the daemon has received and acknowledged on the new timeline.
+    async fn wait_for_received_timeline(self: &Arc<Self>) -> Result<(), InstanceError> {
+        drop(self.backlog.receiving.lock().await);
+        let (received, poll) = (self.backlog.known.lock().received_timeline, GrowingPause::from(POLL));
+        while received > self.timeline.seen()
+            && !self.waits_for_log()
+            && self.replayed_timeline().await? < received
+        {
+            poll.pause().await;
+        }
+        Ok(())
+    }
+
     /// As `pg_ctl promote` does it, which needs no connection.
     async fn signal_promotion(self: &Arc<Self>) -> Result<(), InstanceError> {
         let postmaster = self.postmaster.lock().clone().ok_or(InstanceError::NotRunning)?;
@@ -90,14 +108,13 @@ impl Inner {
         .await
     }
 
-    /// The first transaction id that the fully replayed WAL does not show as finished. `None` if it is not
+    /// The first transaction id that the whole WAL does not show as finished. `None` if it is not
     /// found in time: the promotion proceeds, and lost transactions have an unknown outcome.
     async fn find_horizon(self: &Arc<Self>) -> Option<i64> {
         let finding = async {
-            if let Some(end) = self.end_without_sql().await? {
+            if let (_, Some(end)) = self.position().await? {
                 return Ok(Some(end.next_xid));
             }
-            self.position().await?;
             const HORIZON: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot()), pg_is_in_recovery()";
             let row = self.sessions.row(WHAT, HORIZON, QUICK).await?;
             Ok::<_, InstanceError>(if row.is_true(1)? { Some(row.get(0)?) } else { None })
@@ -128,7 +145,7 @@ impl Inner {
         if timeline == Timeline(1) {
             return Ok(Promotion { timeline, history: Vec::new(), rows, lsn: Lsn(0) });
         }
-        let path = self.paths.data.join("pg_wal").join(wal::history_name(timeline));
+        let path = self.paths.wal().join(wal::history_name(timeline));
         let text = blocking(WHAT, move || {
             super::no_links::read_text(&path).map_err(InstanceError::file("reading", &path))
         })

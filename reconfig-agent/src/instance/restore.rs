@@ -6,6 +6,7 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::paths::SOCKET_NAME;
+use super::server_log::ServerLog;
 use super::session::{SqlSession, within};
 use super::settings::{SUPERUSER, conninfo_value};
 use super::{Inner, no_links, process, spawn};
@@ -44,7 +45,7 @@ pub struct RestoreSource {
 }
 
 /// Ends a standby that is given up.
-struct ReplayingServer(Child);
+struct ReplayingServer(Child, Arc<ServerLog>);
 
 impl ReplayingServer {
     /// Has no effect once the child is reaped.
@@ -104,7 +105,7 @@ impl Inner {
         set_niceness(server.0.id(), niceness);
         tokio::select! {
             fed = copy.feed(listener) => fed.map_err(InstanceError::NotRestored)?,
-            _ = server.0.wait() => return Err(self.replay_failure()),
+            _ = server.0.wait() => return Err(self.replay_failure(&server).await),
         }
         within(WHAT, END_DEADLINE, self.end_replay(&mut server)).await?;
         blocking(WHAT, move || files::remove_tree(&sockets)).await
@@ -127,9 +128,8 @@ impl Inner {
         for setting in settings.iter().map(String::as_str).chain(fixed) {
             command.args(["-c", setting]);
         }
-        let log = process::open_log(&self.paths.log)?;
-        spawn::output_to(&mut command, &log).map_err(InstanceError::file("opening", &self.paths.log))?;
-        spawn::spawn(command).await.map(ReplayingServer)
+        let log = ServerLog::attach(self, &mut command)?;
+        Ok(ReplayingServer(spawn::spawn(command).await?, log))
     }
 
     async fn end_replay(self: &Arc<Self>, server: &mut ReplayingServer) -> Result<(), InstanceError> {
@@ -146,17 +146,18 @@ impl Inner {
                 break;
             }
             if tokio::time::timeout(POLL, server.0.wait()).await.is_ok() {
-                return Err(self.replay_failure());
+                return Err(self.replay_failure(server).await);
             }
         }
         server.signal(Signal::INT);
         match server.0.wait().await {
             Ok(status) if status.success() => Ok(()),
-            _ => Err(self.replay_failure()),
+            _ => Err(self.replay_failure(server).await),
         }
     }
 
-    fn replay_failure(&self) -> InstanceError {
+    async fn replay_failure(&self, server: &ReplayingServer) -> InstanceError {
+        server.1.flush().await;
         let log = process::end_of_log(&self.paths.log, 0, LOG_BYTES).unwrap_or_default();
         // The walreceiver's end is only a consequence.
         let causes = log.lines().filter(|line| !line.contains("walreceiver") && !line.contains("WAL stream"));

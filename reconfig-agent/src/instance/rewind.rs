@@ -32,8 +32,8 @@ const WHAT: &str = "the rewind";
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
 const ROLE_DEADLINE: Duration = Duration::from_secs(10);
-/// A rewind copies what changed since the fork; one that takes longer than this is no better than a copy.
-const REWIND_DEADLINE: Duration = Duration::from_secs(3600);
+/// The checkpoint that ends a single-user recovery must not remove the WAL that pg_rewind reads.
+const KEEP_ALL_WAL: &str = "wal_keep_size=1000000000";
 /// The only `application_name` that the tunnel accepts for a SQL connection.
 const APPLICATION: &str = "pg_rewind";
 
@@ -51,6 +51,7 @@ impl Instance {
     /// cancellation, [`Instance::unusable_reason`] shows whether the data was modified.
     pub async fn rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
+        self.inner.seed.send_replace(Default::default());
         if !self.is_complete() {
             return Err(InstanceError::Incomplete);
         }
@@ -75,14 +76,15 @@ impl Instance {
         })
         .await?;
         self.inner.recover_single_user().await?;
-        self.inner.run_rewind(source_dir).await?;
+        let disk = self.inner.run_rewind(source_dir, disk).await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
-        let paths = self.inner.paths.clone();
+        let inner = self.inner.clone();
         blocking(WHAT, move || {
             // The rewind has undone any promotion.
-            files::remove(&paths.promoting)?;
+            files::remove(&inner.paths.promoting)?;
+            inner.sync_wal_disk()?;
             disk.sync()
         })
         .await
@@ -93,7 +95,7 @@ impl Instance {
     pub async fn finish_rewind(&self) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         process::launch(&self.inner).await?;
-        self.inner.wait_until_answering(REWIND_DEADLINE).await?;
+        self.inner.wait_until_answering(START_DEADLINE).await?;
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {
             std::fs::rename(&paths.rewinding, &paths.rewound)
@@ -130,14 +132,14 @@ impl Inner {
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::KILL);
         // Commands come from the standard input, which is empty.
         command
-            .arg("--single")
+            .args(["--single", "-c", KEEP_ALL_WAL])
             .arg("-D")
             .arg(&self.paths.data)
             .arg(maintenance_database(&self.paths.sockets));
         tool::run("postgres --single", command, START_DEADLINE, |_| ()).await
     }
 
-    async fn run_rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {
+    async fn run_rewind(&self, source_dir: &Path, disk: FileSystem) -> Result<FileSystem, InstanceError> {
         const NOTHING_DONE: &str = "no rewind required";
         // The primary's end of the tunnel chooses the database.
         let source = format!(
@@ -147,20 +149,21 @@ impl Inner {
         );
         let mut command = spawn::command(&self.pg.bin("pg_rewind"), &self.user, Signal::KILL);
         command.arg("-D").arg(&self.paths.data).arg(format!("--source-server={source}"));
-        // It was recovered above, and is flushed once before it is started.
-        command.args(["--no-ensure-shutdown", "--no-sync"]);
+        // It was recovered above, and the daemon flushes it.
+        command.args(["--no-ensure-shutdown", "--no-sync", "--progress"]);
         let mut said = String::new();
-        tool::run("pg_rewind", command, REWIND_DEADLINE, |text| said.push_str(text)).await?;
+        let keep_start = |text: &str| said.push_str(if said.len() < 4096 { text } else { "" });
+        let disk = self.copy("pg_rewind", command, disk, keep_start).await?;
         if said.contains(NOTHING_DONE) {
             return Err(InstanceError::NotRewound(NOTHING_DONE.to_owned()));
         }
         tracing::info!(database = %self.database, replica = %self.replica, "rewound");
-        Ok(())
+        Ok(disk)
     }
 }
 
 /// Creates the role for rewinds, with the privileges that pg_rewind documents. It has no password, so clients
-/// cannot WAL in with it; only the tunnel and the daemon reach the socket.
+/// cannot log in with it; only the tunnel and the daemon reach the socket.
 pub async fn make_role(session: &SqlSession) -> Result<(), InstanceError> {
     let make = format!(
         "DO $do$ BEGIN

@@ -35,12 +35,12 @@ impl SqlPurpose {
     fn options(self) -> String {
         let rest = match self {
             SqlPurpose::Quick => format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
-            SqlPurpose::Unbounded => "-c statement_timeout=0 -c lock_timeout=0".to_owned(),
+            SqlPurpose::Unbounded => "-c statement_timeout=0".to_owned(),
             SqlPurpose::Local => "-c statement_timeout=0 -c synchronous_commit=local".to_owned(),
         };
         format!(
             "-c search_path=pg_catalog -c idle_in_transaction_session_timeout=0 \
-             -c default_transaction_read_only=off -c local_preload_libraries= {rest}"
+             -c default_transaction_read_only=off -c local_preload_libraries= -c lock_timeout=0 {rest}"
         )
     }
 }

@@ -4,10 +4,12 @@
 use super::error::InstanceError;
 use super::files::{self, Durability};
 use super::limits::InstanceLimits;
+use super::log_filter;
 use super::paths::Paths;
 use super::user::OsUser;
 use super::version::Version;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_model::parameters::Parameters;
 use quorate_model::{Capacity, ClusterSetting, ReplicaId};
 use std::fmt::Write;
 use std::path::Path;
@@ -16,8 +18,6 @@ use std::path::Path;
 pub const SUPERUSER: &str = "quorate";
 /// The one extension that tenants may create and that must be loaded at the start.
 pub const STATEMENT_STATISTICS: &str = "pg_stat_statements";
-/// In the log, it comes before the severity of all that a session's process writes.
-pub const SESSION_MARK: &str = "session ";
 /// In PGDATA, beside postgresql.conf, which only includes it.
 const DAEMON_FILE: &str = "quorate.conf";
 
@@ -38,6 +38,9 @@ pub struct InstanceSettings<'a> {
     pub limits: &'a InstanceLimits,
     pub capacity: Capacity,
     pub disk_use: DiskUse,
+    pub wal_budget_mib: u64,
+    /// The operator's. They replace defaults; fixed ones are not among them.
+    pub parameters: Parameters,
     pub version: Version,
     /// Whether [`STATEMENT_STATISTICS`] is installed.
     pub has_statement_statistics: bool,
@@ -96,13 +99,10 @@ impl InstanceSettings<'_> {
         let read_only = self.sync_names == SENTINEL_SYNC_NAMES;
         set("default_transaction_read_only", if read_only { "on" } else { "off" });
         set("max_wal_size", &format!("{}MB", l.max_wal_size_mib));
-        set("min_wal_size", "80MB");
-        set("checkpoint_timeout", "5min");
-        set("checkpoint_completion_target", "0.9");
 
         set("max_replication_slots", &l.max_replication_slots.to_string());
         set("wal_keep_size", &format!("{}MB", l.wal_keep_size_mib));
-        set("max_slot_wal_keep_size", &format!("{}MB", l.max_slot_wal_keep_size_mib));
+        set("max_slot_wal_keep_size", &format!("{}MB", self.wal_budget_mib));
         set("wal_sender_timeout", &format!("{}ms", l.wal_sender_timeout_ms));
         set("wal_receiver_timeout", &format!("{}ms", l.wal_receiver_timeout_ms));
         set("wal_receiver_status_interval", "1s");
@@ -133,7 +133,6 @@ impl InstanceSettings<'_> {
         }
 
         if self.has_statement_statistics {
-            set("shared_preload_libraries", STATEMENT_STATISTICS);
             set("pg_stat_statements.max", "2000");
             // Such statements hold passwords.
             set("pg_stat_statements.track_utility", "off");
@@ -141,13 +140,25 @@ impl InstanceSettings<'_> {
             set("compute_query_id", "off");
         }
 
-        // The log is for the operator: a tenant's errors and statements, which may hold secrets, stay out.
+        for (name, value) in &self.parameters {
+            set(name, value);
+        }
+        let wanted = self.parameters.get("shared_preload_libraries").map_or("", |list| list.trim());
+        let adds_statistics = self.has_statement_statistics && !wanted.contains(STATEMENT_STATISTICS);
+        let libraries = adds_statistics.then_some(STATEMENT_STATISTICS).into_iter().chain([wanted]);
+        set("shared_preload_libraries", &Vec::from_iter(libraries.filter(|list| !list.is_empty())).join(","));
+
+        // The daemon keeps a tenant's errors out of the log, because they may hold secrets.
         set("log_destination", "stderr");
         set("logging_collector", "off");
-        set("log_min_messages", "log");
-        set("log_min_error_statement", "panic");
-        set("log_checkpoints", "off");
-        set("log_line_prefix", &format!("%m [%p] %q{SESSION_MARK}"));
+        set("log_line_prefix", &log_filter::line_prefix());
+        if !self.parameters.get("log_min_messages").is_some_and(|level| log_filter::includes_warnings(level))
+        {
+            set("log_min_messages", "warning");
+        }
+        if !self.parameters.contains_key("log_min_error_statement") {
+            set("log_min_error_statement", "panic");
+        }
         for (name, value) in self.version.settings() {
             set(name, value);
         }
@@ -170,7 +181,7 @@ fn main_file() -> String {
 
 /// A string of postgresql.conf: quotes are doubled, and backslashes, which it unescapes.
 fn quoted(value: &str) -> String {
-    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
 }
 
 /// A value of a libpq connection string.
@@ -192,6 +203,8 @@ mod tests {
             limits: &InstanceLimits::default(),
             capacity: Capacity::default(),
             disk_use: DiskUse::default(),
+            wal_budget_mib: 1,
+            parameters: [("work_mem".to_owned(), "1'\nfsync = off".to_owned())].into(),
             version: Version { major: 15, minor: 0 },
             has_statement_statistics: false,
             sync_names: SENTINEL_SYNC_NAMES,
@@ -202,5 +215,6 @@ mod tests {
         assert!(text.contains("primary_slot_name = 'r9'"));
         assert!(text.contains("default_transaction_read_only = 'on'"));
         assert!(!text.contains("allow_alter_system"));
+        assert!(text.contains(r"work_mem = '1''\nfsync = off'"), "{text}");
     }
 }

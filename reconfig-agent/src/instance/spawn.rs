@@ -7,7 +7,6 @@
 use super::error::InstanceError;
 use super::user::OsUser;
 use rustix::process::{Pid, Signal};
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
@@ -69,12 +68,6 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
         });
     }
     command
-}
-
-/// Sends both outputs to a file.
-pub fn output_to(command: &mut Command, log: &File) -> io::Result<()> {
-    command.stdout(log.try_clone()?).stderr(log.try_clone()?);
-    Ok(())
 }
 
 /// Forks on the spawner thread. The child is killed if the caller was cancelled meanwhile.

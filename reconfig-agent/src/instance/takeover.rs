@@ -37,6 +37,11 @@ impl Paths {
             rustix::fs::fchown(&data, Some(Uid::ROOT), None)?;
             data.sync_all()?;
             owners.apply_below(&data, MAX_DEPTH)?;
+            if self.wal() != self.data.join("pg_wal") {
+                let wal = no_links::open_directory(&self.wal())?;
+                owners.apply_below(&wal, MAX_DEPTH)?;
+                user.own_file(&wal)?;
+            }
             user.own_file(&data)?;
             data.sync_all()
         };

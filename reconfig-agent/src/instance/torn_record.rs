@@ -41,23 +41,25 @@ impl Instance {
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {
             orphan::clear(&paths)?;
-            cut(&paths.data.join("pg_wal"), end)
+            cut(&paths.wal(), end)
         })
         .await
     }
 }
 
 impl Inner {
-    async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
+    async fn is_torn(self: &std::sync::Arc<Self>, end: Lsn) -> Result<bool, InstanceError> {
         if let Some(found) = self.end_without_sql().await? {
             return Ok(found.is_torn);
         }
         // If nothing was received, this is the start of the segment that replay last requested.
         const RECEIVED: &str = "SELECT pg_last_wal_receive_lsn()";
-        let received: Option<Lsn> = self.sessions.row(WHAT, RECEIVED, QUICK).await?.maybe(0)?;
-        let pg_wal = self.paths.data.join("pg_wal");
+        let Some(received) = self.sessions.row(WHAT, RECEIVED, QUICK).await?.maybe(0)? else {
+            return Ok(self.scan_from_replay().await?.0.is_torn);
+        };
+        let pg_wal = self.paths.wal();
         let log = blocking(WHAT, move || segments(&pg_wal)).await?;
-        Ok(received.is_some_and(|received| log.number(received) > log.number(end)))
+        Ok(log.number(self.backlog.at_least(received)) > log.number(end))
     }
 }
 

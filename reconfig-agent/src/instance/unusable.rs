@@ -10,8 +10,8 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability};
+use super::log_filter::SESSION_MARK;
 use super::paths::{Paths, RESTORED_MARK};
-use super::settings::SESSION_MARK;
 use super::{Inner, Instance};
 use std::sync::Arc;
 use std::time::Duration;

@@ -47,16 +47,17 @@ impl Version {
         (self.minor < minor).then_some(Version { minor, ..self })
     }
 
+    /// Whether `pg_control_system()` takes `ControlFileLock`.
+    pub(super) fn locks_control_file(self) -> bool {
+        (self.major, self.minor) >= (15, 5) && (self.major, self.minor) != (16, 0)
+    }
+
     /// Settings that only some majors know.
     pub(super) fn settings(self) -> Vec<(&'static str, &'static str)> {
         let mut settings = Vec::new();
         if self.major >= 17 {
             // The daemon owns the configuration; ALTER SYSTEM would be undone at the next start.
             settings.push(("allow_alter_system", "off"));
-        }
-        if self.major >= 18 {
-            // I/O workers would add to an idle instance's memory.
-            settings.push(("io_method", "sync"));
         }
         settings
     }

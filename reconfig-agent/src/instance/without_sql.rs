@@ -36,6 +36,10 @@ impl WithoutSql {
 
     pub fn end(&self) {
         self.is_active.store(false, Ordering::Release);
+        self.forget_scan();
+    }
+
+    pub fn forget_scan(&self) {
         if let Ok(mut scan) = self.scan.try_lock() {
             *scan = None;
         }
@@ -81,12 +85,12 @@ impl Inner {
         {
             return Err(InstanceError::Inconsistent);
         }
-        let data = self.paths.data.clone();
+        let paths = self.paths.clone();
         // The lock goes with the work, so a caller that gives up leaves the progress to the next.
         let (mut kept, mut end) = blocking(WHAT, move || {
             let mut scan = match kept.take() {
                 Some((owner, scan)) if owner == pid => scan,
-                _ => WalScan::begin(&data, start)?,
+                _ => WalScan::begin(&paths.data, paths.wal(), start)?,
             };
             let end = scan.advance()?;
             *kept = Some((pid, scan));

@@ -13,6 +13,7 @@
 //! Guarantees:
 //! - After [`Downstream::cut`], [`Upstreams::cut_all`] or [`Upstreams::cut`] returns, no byte passes in
 //!   either direction (`revocable`). Cutting either end stops all acknowledgements (safety:fenced-acks).
+//! - A fence spares base backups and rewinds, which acknowledge nothing, so that they outlast a false alarm.
 //! - A stream belongs to one term, one primary and one replica. The primary's end checks all three and sets
 //!   the application name itself (`startup`), so no other client counts as synchronous.
 //! - After a restart, nothing passes until the agent attaches and admits (safety:closed-after-start).
@@ -47,7 +48,7 @@ mod upstream;
 mod tests;
 
 pub use acks::Flush;
-pub use downstream::{Downstream, DownstreamStatus, Route};
+pub use downstream::{Downstream, DownstreamStatus, Route, WalSource};
 pub use standby_status::StandbyStatus;
 pub use startup::{REPLICATION_USER, REWIND_USER, SOCKET_NAME};
 pub use upstream::Upstreams;

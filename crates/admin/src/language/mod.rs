@@ -2,5 +2,6 @@
 
 pub mod cursor;
 pub mod lexer;
+pub mod parameter;
 pub mod quote;
 pub mod setting;

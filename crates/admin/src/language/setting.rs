@@ -5,8 +5,8 @@ use quorate_archive::keys::public_key;
 use quorate_archive::store::address::StoreAddress;
 use quorate_model::backups::settings::NONE;
 use quorate_model::objective::UNLIMITED;
+use quorate_model::parameters::ParameterChanges;
 use quorate_model::settings::{self, Setting, SettingKind, SettingScope};
-use quorate_model::suggest::closest;
 use quorate_model::{AllowList, SqlError};
 use quorate_proxy::certificate::ClientAuthorities;
 
@@ -16,43 +16,45 @@ const MAX_ADDRESS_BYTES: usize = 1_024;
 /// Values as they are stored. `None` resets.
 pub type SettingChanges = Vec<(&'static Setting, Option<String>)>;
 
-/// Reads what follows `SET` or `RESET`: a list with or without parentheses, with `= value` after each name of a `SET`.
+/// Reads what follows `SET` or `RESET`: a list with or without parentheses, with `= value` after each name of a `SET`. A
+/// name that is no setting is taken for a parameter of PostgreSQL.
 pub fn read_changes(
     cursor: &mut TokenCursor<'_>,
     scope: SettingScope,
     is_reset: bool,
-) -> Result<SettingChanges, SqlError> {
-    let (is_list, mut changes) = (cursor.symbol('(').is_ok(), SettingChanges::new());
+) -> Result<(SettingChanges, ParameterChanges), SqlError> {
+    let (is_list, mut changes, mut parameters) =
+        (cursor.symbol('(').is_ok(), SettingChanges::new(), ParameterChanges::new());
     loop {
         let at = cursor.at();
-        let setting = scope
-            .settings()
-            .find(|setting| cursor.accept(setting.name))
-            .ok_or_else(|| unknown(cursor, scope))?;
-        if changes.iter().any(|(earlier, _)| earlier.name == setting.name) {
-            return Err(SqlError::syntax(format!("{} is given twice", setting.name)).at(at));
+        let twice = |name: &str| SqlError::syntax(format!("{name} is given twice")).at(at);
+        if let Some(setting) = scope.settings().find(|setting| cursor.accept(setting.name)) {
+            if changes.iter().any(|(earlier, _)| earlier.name == setting.name) {
+                return Err(twice(setting.name));
+            }
+            changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
+        } else {
+            check_scope(cursor, scope)?;
+            let (name, value) = super::parameter::read(cursor, is_reset)?;
+            if parameters.insert(name.clone(), value).is_some() {
+                return Err(twice(&name));
+            }
         }
-        changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
         if cursor.symbol(',').is_err() {
-            return if is_list { cursor.symbol(')').map(|()| changes) } else { Ok(changes) };
+            return if is_list { cursor.symbol(')') } else { Ok(()) }.map(|()| (changes, parameters));
         }
     }
 }
 
-fn unknown(cursor: &TokenCursor<'_>, scope: SettingScope) -> SqlError {
-    let (word, names) = (
-        cursor.peek_word().unwrap_or_default(),
-        Vec::from_iter(scope.settings().map(|setting| setting.name)),
-    );
-    let error = cursor.unexpected(&names);
+/// Refuses a setting of another scope.
+fn check_scope(cursor: &TokenCursor<'_>, scope: SettingScope) -> Result<(), SqlError> {
+    let word = cursor.peek_word().unwrap_or_default();
+    let error = || cursor.unexpected(&Vec::from_iter(scope.settings().map(|setting| setting.name)));
     if let Some(other) = settings::ALL.iter().find(|setting| setting.name == word) {
         let statements = other.scopes.iter().map(|scope| format!("ALTER {}", scope.name().to_uppercase()));
-        return error.hint(format!("{word} is set by {}.", Vec::from_iter(statements).join(" or ")));
+        return Err(error().hint(format!("{word} is set by {}.", Vec::from_iter(statements).join(" or "))));
     }
-    match closest(word, names) {
-        Some(_) => error,
-        None => error.hint("SHOW SETTINGS lists the names. For PostgreSQL's other parameters, see the manual's page on them."),
-    }
+    Ok(())
 }
 
 /// `None` is `DEFAULT`.

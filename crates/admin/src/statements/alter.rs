@@ -8,16 +8,21 @@ use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::settings::{BALANCE, Setting, SettingGroup, SettingScope, TLS};
-use quorate_model::{CommandError, DatabaseName, PartitionMap, SettingOwner, SqlError, lookup};
+use quorate_model::capacity::new_revision;
+use quorate_model::parameters::{self, ParameterChanges};
+use quorate_model::settings::{BALANCE, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS};
+use quorate_model::{
+    Command, CommandError, DatabaseName, Facts, Feature, PartitionMap, SettingOwner, SqlError, lookup,
+    setting_values,
+};
 use std::sync::Arc;
 
 pub const CLUSTER: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
     permission: Permission::ADMIN,
     syntax: "ALTER CLUSTER SET name = value, or RESET name",
-    help: "changes a setting of SHOW SETTINGS for the whole cluster. Those of SHOW CLUSTER restart the secondaries and \
-        switch each database over, and RESET returns them to the value from the nodes' files",
+    help: "changes a setting of SHOW SETTINGS, or a parameter of PostgreSQL, for the whole cluster. A parameter that needs \
+        a restart restarts the secondaries and switches each database over",
     example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| read(cursor, OwnerName::Cluster, &[]),
 };
@@ -56,7 +61,7 @@ pub const DATABASE: StatementSpec = StatementSpec {
     permission: Permission::ADMIN,
     syntax: "ALTER DATABASE s.d SET name = value, or SET (name = value, …), or RESET name, or RESET (name, …), or RESET ALL; \
         ALTER DATABASE s.d REFRESH COLLATION VERSION",
-    help: "changes settings of a database; RESET ALL: its tier and resource limits; REFRESH COLLATION VERSION: after a \
+    help: "changes settings and PostgreSQL parameters of a database; RESET ALL: its tier and resource limits; REFRESH COLLATION VERSION: after a \
         REINDEX, records the collations of the primary's node as the database's",
     example: "ALTER DATABASE shop.app SET pool_mode = 'transaction'",
     parse: |cursor| {
@@ -113,40 +118,48 @@ fn read(
         return Err(cursor.unexpected(&[&["SET", "RESET"], others].concat()));
     }
     let is_all = is_reset && scope != SettingScope::Cluster && cursor.accept("ALL");
-    let changes = if is_all {
-        scope
-            .settings()
-            .filter(|setting| setting.group == SettingGroup::Limits)
-            .map(|setting| (setting, None))
-            .collect()
+    let (changes, parameters) = if is_all {
+        let limits = scope.settings().filter(|setting| setting.group == SettingGroup::Limits);
+        (limits.map(|setting| (setting, None)).collect(), ParameterChanges::new())
     } else {
         read_changes(cursor, scope, is_reset)?
     };
-    if changes.len() > 1 {
-        check_combinable(&changes)?;
+    if changes.len() + parameters.len() > 1 {
+        check_combinable(scope, &changes)?;
     }
-    Ok(Arc::new(AlterSettings { owner, changes, is_all }))
+    Ok(Arc::new(AlterSettings { owner, changes, parameters, is_all }))
 }
 
 /// Refuses a setting that cannot share the map's command, since a statement takes effect whole or not at all.
-pub fn check_combinable(changes: &SettingChanges) -> Result<(), SqlError> {
-    let Some((setting, _)) = changes.iter().find(|(setting, _)| setting.has_own_command()) else {
+pub fn check_combinable(scope: SettingScope, changes: &SettingChanges) -> Result<(), SqlError> {
+    let Some((setting, _)) = changes.iter().find(|(setting, _)| setting.has_own_command(scope)) else {
         return Ok(());
     };
     Err(SqlError::syntax(format!("{} needs an ALTER statement of its own", setting.name)))
 }
 
-pub fn check_features(map: &PartitionMap, changes: &SettingChanges) -> Result<(), SqlError> {
-    changes
-        .iter()
-        .filter(|(_, value)| value.is_some())
-        .try_for_each(|(setting, _)| map.require(setting.feature, setting.name))
+pub fn check_features(
+    map: &PartitionMap,
+    scope: SettingScope,
+    changes: &SettingChanges,
+) -> Result<(), SqlError> {
+    changes.iter().filter(|(_, value)| value.is_some()).try_for_each(|(setting, _)| {
+        // The previous release has these for the cluster only.
+        let is_new = setting.group == SettingGroup::Postgres && scope != SettingScope::Cluster;
+        map.require(setting.feature.or(is_new.then_some(Feature::Parameters)), setting.name)
+    })
+}
+
+/// Settings and parameters, under the names by which they are stored.
+pub fn stored(changes: &SettingChanges, parameters: &ParameterChanges) -> Facts {
+    setting_values::as_facts(changes).into_iter().chain(parameters::as_facts(parameters)).collect()
 }
 
 #[derive(Debug)]
 struct AlterSettings {
     owner: OwnerName,
     changes: SettingChanges,
+    parameters: ParameterChanges,
     /// `RESET ALL`
     is_all: bool,
 }
@@ -154,11 +167,17 @@ struct AlterSettings {
 #[async_trait::async_trait]
 impl AdminStatement for AlterSettings {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (before, AlterSettings { owner: name, changes, is_all }) = (session.current_map().await?, self);
+        let (before, AlterSettings { owner: name, changes, parameters, is_all }) =
+            (session.current_map().await?, self);
         let owner = name.find(&before)?;
-        check_features(&before, changes)?;
+        super::parameters::check(session, &before, owner.scope(), parameters, &before.own_parameters(owner))
+            .await?;
+        check_features(&before, owner.scope(), changes)?;
         backups::settings::check_changes(session, &before, changes).await?;
-        let command = before.change_settings(owner, changes, session.context.now_ms());
+        let command = match parameters.is_empty() {
+            true => before.change_settings(owner, changes, session.context.now_ms()),
+            false => before.change_stored(owner, stored(changes, parameters)),
+        };
         session
             .propose(command.ok_or_else(|| SqlError::internal("the map cannot store this setting"))?)
             .await?;
@@ -174,7 +193,20 @@ impl AdminStatement for AlterSettings {
                 .await;
         }
         let has = |group| changes.iter().any(|(setting, _)| setting.group == group);
-        if has(SettingGroup::Limits) {
+        let has_memory = !is_all && changes.iter().any(|(setting, _)| **setting == MEMORY);
+        if !parameters.is_empty() || has_memory || has(SettingGroup::Postgres) {
+            let is_own_command = owner.scope() == SettingScope::Cluster && has(SettingGroup::Postgres);
+            let mut retries = after.forget_rollbacks(parameters);
+            retries.push(Command::SetClusterSettings([new_revision(session.context.now_ms())].into()));
+            if !is_own_command {
+                session.propose(Command::Batch(retries)).await?;
+            }
+            let progress = if is_own_command { "SHOW CLUSTER" } else { "SHOW PARAMETERS" };
+            session
+                .notice(format!("the change is applied in the background; {progress} shows what is pending"))
+                .await;
+        }
+        if has(SettingGroup::Limits) && !(has_memory && changes.len() == 1) {
             objective::tell_consequences(session, &before, &after, changes).await;
         }
         if has(SettingGroup::Backups) {
@@ -182,11 +214,11 @@ impl AdminStatement for AlterSettings {
             backups::settings::tell_consequences(session, &before, &after).await;
         }
         for (setting, value) in changes {
-            let notice = match setting.group {
-                SettingGroup::Postgres => {
-                    "the change is applied in the background; SHOW CLUSTER shows what is pending"
-                }
+            let notice = match () {
                 _ if **setting == TLS => "the rule applies to new logins; SHOW SESSIONS tells who has no TLS",
+                _ if **setting == FAILOVER && value.as_deref() == Some("suspended") => {
+                    "a lost primary is not replaced until RESET failover; quorate status shows this"
+                }
                 _ if **setting == BALANCE
                     && value.as_deref() != Some("automatic")
                     && !after.fleet.plan.is_empty() =>

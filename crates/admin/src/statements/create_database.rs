@@ -1,6 +1,6 @@
 //! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
 
-use super::alter::{check_combinable, check_features};
+use super::alter::{check_combinable, check_features, stored};
 use super::{StatementSpec, objective};
 use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
@@ -8,9 +8,10 @@ use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::{Placement, SpecialNeeds};
 use quorate_model::objective::as_facts;
+use quorate_model::parameters::ParameterChanges;
 use quorate_model::settings::SettingScope;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, DatabaseName, SqlError, TenantCommand, lookup, setting_values};
+use quorate_model::{Command, DatabaseName, SqlError, TenantCommand, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -21,13 +22,13 @@ pub const SPEC: StatementSpec = StatementSpec {
     example: "CREATE DATABASE shop.app KEY 'deploy-42'",
     parse: |cursor| {
         let name = cursor.database()?;
-        let settings = if cursor.accept("SET") {
+        let (settings, parameters) = if cursor.accept("SET") {
             read_changes(cursor, SettingScope::Database, false)?
         } else {
-            Vec::new()
+            Default::default()
         };
-        check_combinable(&settings)?;
-        Ok(Arc::new(CreateDatabase { name, settings, key: cursor.key()? }))
+        check_combinable(SettingScope::Database, &settings)?;
+        Ok(Arc::new(CreateDatabase { name, settings, parameters, key: cursor.key()? }))
     },
 };
 
@@ -35,6 +36,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 struct CreateDatabase {
     name: DatabaseName,
     settings: SettingChanges,
+    parameters: ParameterChanges,
     key: Option<String>,
 }
 
@@ -45,8 +47,16 @@ impl AdminStatement for CreateDatabase {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, values) = (session.fresh_map().await, setting_values::as_facts(&self.settings));
-        check_features(&map, &self.settings)?;
+        let (map, values) = (session.fresh_map().await, stored(&self.settings, &self.parameters));
+        super::parameters::check(
+            session,
+            &map,
+            SettingScope::Database,
+            &self.parameters,
+            &Default::default(),
+        )
+        .await?;
+        check_features(&map, SettingScope::Database, &self.settings)?;
         let Placement { nodes: placement, mut facts, warnings } =
             if lookup::is_repeated(&map, self.key.as_ref()) {
                 Placement::default()

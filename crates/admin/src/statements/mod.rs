@@ -22,6 +22,7 @@ mod force_recover;
 mod move_replica;
 mod objective;
 mod operators;
+mod parameters;
 mod passwords;
 pub mod pgbouncer;
 mod rebalance;
@@ -107,6 +108,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_load::ACTIVITY,
     show_settings::SETTINGS,
     show_cluster::SPEC,
+    parameters::SPEC,
     show_servers::SPEC,
     show_databases::SPEC,
     dropped::SHOW,

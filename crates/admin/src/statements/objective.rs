@@ -34,12 +34,12 @@ pub async fn tell_consequences(
 
 /// Says what these databases' objectives cannot do.
 pub async fn warn_of_gaps(session: &StatementContext, map: &PartitionMap, databases: &[&Database]) {
-    let connections = map
-        .capacity_goal()
-        .map(|goal| u64::from(goal.values[ClusterSetting::Connections] - RESERVED_CONNECTIONS));
     for database in
         databases.iter().filter(|database| database.options.pool_mode == PoolMode::Session).take(MAX_NOTICES)
     {
+        let connections = map
+            .capacity_goal_of(database)
+            .map(|goal| u64::from(goal.values[ClusterSetting::Connections] - RESERVED_CONNECTIONS));
         if let Some((sessions, most)) = map
             .objective(database)
             .get(Term::Sessions)

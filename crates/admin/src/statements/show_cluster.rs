@@ -3,15 +3,15 @@
 use super::StatementSpec;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
-use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId, SqlError};
-use quorate_reconfig_agent::decide::rollout::{CapacityReports, RolloutStep, next_step};
+use quorate_model::{ClusterSetting, Database, PartitionMap, SqlError};
+use quorate_reconfig_agent::decide::rollout::{CapacityReport, CapacityReports, RolloutStep, step_of};
 
 pub const SPEC: StatementSpec = show!(
     "CLUSTER",
     VIEWER,
     COLUMNS,
     show_cluster,
-    "lists the PostgreSQL settings that all instances share, and the progress of changes"
+    "lists the PostgreSQL settings that a secondary must share with its primary, and the progress of changes"
 );
 
 const COLUMNS: &[Column] = &[
@@ -33,46 +33,31 @@ fn row(map: &PartitionMap, reports: &CapacityReports, setting: ClusterSetting) -
     let goal = map.capacity_goal();
     let source = if map.altered_value(setting).is_some() { "altered" } else { "initial" };
     let (state, pending, detail) = match goal {
-        Some(goal) => progress(map, reports, goal, setting),
+        Some(_) => progress(map, reports, setting),
         None => ("unset", 0, Some("not every node has started yet".to_owned())),
     };
     let value = goal.map(|goal| goal.values[setting]);
     vec![setting.name().into(), value.into(), source.into(), state.into(), pending.into(), detail.into()]
 }
 
-/// The state, the replicas that are not known to run with the value, and the first database that failed or is pending.
+/// The state, the replicas that are not known to run with their value, and the first database that failed or is pending.
 fn progress(
     map: &PartitionMap,
     reports: &CapacityReports,
-    goal: CapacityGoal,
     setting: ClusterSetting,
 ) -> (&'static str, usize, Option<String>) {
-    let lacks = |id: &ReplicaId| {
-        reports.get(id).is_none_or(|copy| {
-            copy.running[setting] != goal.values[setting] || !copy.report.run.is_responsive()
-        })
+    let lacking = |database: &Database| {
+        let wanted = map.capacity_goal_of(database).map(|goal| goal.values[setting]);
+        let has =
+            |copy: &CapacityReport| Some(copy.running[setting]) == wanted && copy.report.run.is_responsive();
+        database.copies().filter(|id| !reports.get(id).is_some_and(has)).count()
     };
-    let pending = map.databases.values().flat_map(|database| database.copies()).filter(lacks).count();
-    let behind = map.databases.values().filter(|database| database.copies().any(|id| lacks(&id)));
-    let steps = behind.map(|database| (database, next_step(database, goal, reports)));
+    let behind = map.databases.values().filter(|database| lacking(database) > 0);
+    let steps = behind.filter_map(|database| Some((database, step_of(map, database, reports)?.1)));
     let Some((database, step)) = steps.min_by_key(|(_, step)| !matches!(step, RolloutStep::Failed(..)))
     else {
         return ("applied", 0, None);
     };
-    let (state, what) = match step {
-        RolloutStep::Failed(node, why) => {
-            let node = map.nodes.get(&node).map_or("?", |node| &node.name);
-            (
-                "failed",
-                format!(
-                    "keeps its values because of {node}: {why}; ALTER CLUSTER takes the change back or retries it"
-                ),
-            )
-        }
-        RolloutStep::Wait(why) => ("pending", format!("waits: {why}")),
-        RolloutStep::Check(replica, _) => ("pending", format!("checks the values for {replica}")),
-        RolloutStep::Restart(replica, _) => ("pending", format!("restarts {replica}")),
-        RolloutStep::Switchover(_) | RolloutStep::Done => ("pending", "switches over".to_owned()),
-    };
-    (state, pending, Some(format!("{} {what}", map.full_name(database))))
+    let (state, what) = super::parameters::describe(map, &step);
+    (state, map.databases.values().map(lacking).sum(), Some(format!("{} {what}", map.full_name(database))))
 }

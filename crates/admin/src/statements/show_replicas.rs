@@ -32,6 +32,12 @@ const COLUMNS: &[Column] = &[
     text("data_directory", "Its data directory."),
     text("socket", "The directory of its Unix socket."),
     text("reason", "Why it is not running normally, or NULL."),
+    int(
+        "replay_lag_bytes",
+        "WAL that a standby knows of and has not replayed. NULL for a primary, like the next.",
+    ),
+    int("replay_lag_ms", "An estimate of how long that takes; 0 while it keeps up."),
+    text("progress", "The bytes and the time left of a copy, a rewind or a long replay, or NULL."),
 ];
 
 async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -89,6 +95,7 @@ fn row(
     replica: &Replica,
     report: Option<&ReplicaReport>,
 ) -> ResultRow {
+    let replay = report.map(|r| &r.details).filter(|details| details.replay_lsn.is_some());
     vec![
         map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
         database.name.as_str().into(),
@@ -103,5 +110,8 @@ fn row(
         report.map(|r| r.data_directory.as_str()).into(),
         report.map(|r| r.socket.as_str()).into(),
         reason(replica, report).into(),
+        replay.map(|details| details.replay_lag_bytes).into(),
+        replay.map(|details| details.replay_lag_ms).into(),
+        report.and_then(ReplicaReport::progress).into(),
     ]
 }

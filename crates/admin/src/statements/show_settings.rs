@@ -4,8 +4,10 @@ use super::StatementSpec;
 use super::alter::OwnerName;
 use crate::language::setting::shown;
 use crate::permission::Permission;
+use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::parameters::ParameterValue;
 use quorate_model::settings::{Setting, SettingGroup};
 use quorate_model::{DatabaseName, SettingOwner, SqlError};
 use std::sync::Arc;
@@ -78,7 +80,9 @@ impl AdminStatement for ShowSettings {
             // Until it is altered, the cluster has the value of the nodes' files.
             let is_initial =
                 setting.group == SettingGroup::Postgres && !map.cluster_settings.contains_key(setting.name);
-            value.source.take_if(|_| is_initial && value.text == setting.default);
+            value.source.take_if(|source| {
+                is_initial && matches!(source, SettingOwner::Cluster) && value.text == setting.default
+            });
             let (text, default) = (shown(setting, &value.text), shown(setting, setting.default));
             vec![
                 setting.name.into(),
@@ -90,6 +94,12 @@ impl AdminStatement for ShowSettings {
         };
         let listed =
             owner.scope().settings().filter(|setting| self.only.is_none_or(|group| setting.group == group));
-        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows: listed.map(row).collect() })
+        let parameters = map.wanted_parameters(owner).into_iter().filter(|_| self.only.is_none());
+        let of_parameter = |(name, value): (String, ParameterValue<'_>)| {
+            let source = super::parameters::source_of(&value);
+            vec![name.into(), value.text.into(), Null, "A parameter of PostgreSQL.".into(), source.into()]
+        };
+        let rows = listed.map(row).chain(parameters.map(of_parameter)).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }

@@ -4,12 +4,12 @@ use super::StatementSpec;
 use super::show_databases::shown_primary;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
-use crate::problems::{ClusterSurvey, Complaint, Severity};
+use crate::problems::{ClusterSurvey, Complaint, SUSPENDED, Severity};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
 use quorate_fleet::Layout;
-use quorate_model::{PartitionMap, SqlError};
+use quorate_model::{PartitionMap, SettingOwner, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -64,6 +64,8 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
         }
         worst => {
             let size = size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
+            let is_suspended = map.is_failover_suspended(SettingOwner::Cluster);
+            let size = if is_suspended { format!("{size}; {SUSPENDED}") } else { size };
             match worst {
                 None | Some(Severity::Note) => ("ok", "healthy", size),
                 Some(worst) => (worst.name(), worst.name(), size),

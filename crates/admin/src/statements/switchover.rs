@@ -1,37 +1,62 @@
 //! `SWITCHOVER DATABASE`: makes a secondary the primary, without losing a commit or a session.
 
 use super::StatementSpec;
+use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
-use quorate_model::{Command, DatabaseName, SqlError, Term, lookup};
+use quorate_model::{
+    Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SqlError, SwitchoverOptions, Term,
+    Unit, lookup,
+};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "DATABASE"],
     permission: Permission::OPERATOR,
-    syntax: "SWITCHOVER DATABASE s.d [TO node] [KEY 'k']",
-    help: "makes another replica the primary; clients stay connected",
+    syntax: "SWITCHOVER DATABASE s.d [TO node] [WAIT 'time'] [NO ABORT] [KEY 'k']",
+    help: "makes another replica the primary; clients stay connected. WAIT: for how long it waits for a moment \
+        without long transactions; NO ABORT: it then gives up instead of aborting them",
     example: "SWITCHOVER DATABASE shop.app TO n2",
     parse: |cursor| {
         let name = cursor.database()?;
         let key = cursor.key()?;
-        let to = if key.is_none() && cursor.peek().is_some() {
-            cursor.keyword("TO")?;
-            Some(cursor.name("the name of a node")?)
-        } else {
-            None
-        };
+        let to = if cursor.accept("TO") { Some(cursor.name("the name of a node")?) } else { None };
+        let wait_ms = if cursor.accept("WAIT") { read_wait(cursor)? } else { 0 };
+        let never_aborts = cursor.accept("NO");
+        if never_aborts {
+            cursor.keyword("ABORT")?;
+        }
         let key = if key.is_none() { cursor.key()? } else { key };
-        Ok(Arc::new(Switchover { name, to, key }))
+        if key.is_none() && to.is_none() && cursor.peek().is_some() {
+            return Err(cursor.unexpected(&["TO", "WAIT", "NO ABORT", "KEY"]));
+        }
+        Ok(Arc::new(Switchover { name, to, options: SwitchoverOptions { wait_ms, never_aborts }, key }))
     },
 };
+
+const LONGEST_WAIT_MS: u64 = 24 * 3_600_000;
+/// How long the statement waits for an election or a change of voters to end.
+const PASSING_PHASE: Duration = Duration::from_secs(30);
+
+fn read_wait(cursor: &mut TokenCursor<'_>) -> Result<u64, SqlError> {
+    let (at, text) = (cursor.at(), cursor.text("a time in quotes, such as '10min'")?);
+    let invalid = || {
+        SqlError::invalid_value("WAIT takes a time of up to a day, with its unit")
+            .at(at)
+            .hint("For example '30s' or '10min'.")
+    };
+    Unit::Milliseconds.parse(&text).filter(|ms| *ms <= LONGEST_WAIT_MS).ok_or_else(invalid)
+}
 
 #[derive(Debug)]
 struct Switchover {
     name: DatabaseName,
     to: Option<String>,
+    options: SwitchoverOptions,
     key: Option<String>,
 }
 
@@ -81,8 +106,37 @@ impl AdminStatement for Switchover {
                 }
             }
         }
-        let command = Command::BeginSwitchover { database, to, now_ms: session.context.now_ms() };
-        let applied = session.propose_once(self.key.as_ref(), command).await?;
-        session.operation_started("SWITCHOVER", applied).await
+        let (options, now_ms) = (Extensible(self.options), session.context.now_ms());
+        let command = if options == Extensible::default() {
+            Command::BeginSwitchover { database, to, now_ms }
+        } else {
+            map.require(Some(Feature::FailoverSettings), "WAIT or NO ABORT")?;
+            Command::BeginPatientSwitchover { database, to, options, now_ms }
+        };
+        let (mut maps, deadline) = (session.context.map_watch(), Instant::now() + PASSING_PHASE);
+        let passes = |map: &PartitionMap| map.databases.get(&database).is_some_and(is_passing);
+        loop {
+            let refusal = match session.propose_once(self.key.as_ref(), command.clone()).await {
+                Ok(applied) => return session.operation_started("SWITCHOVER", applied).await,
+                Err(refusal) => refusal,
+            };
+            // The phase may have ended already, so the refusal decides.
+            let was_passing = session.catch_up().await && passes(&session.context.map())
+                || PASSING_NAMES
+                    .iter()
+                    .any(|phase| refusal.message.contains(&format!(" is {phase}; wait until")));
+            if !was_passing
+                || Instant::now() >= deadline
+                || timeout_at(deadline, maps.wait_for(|map| !passes(map))).await.is_err()
+            {
+                return Err(refusal);
+            }
+        }
     }
+}
+
+const PASSING_NAMES: [&str; 4] = ["joint", "electing", "promoting", "switching"];
+
+fn is_passing(database: &Database) -> bool {
+    database.operation.is_none() && PASSING_NAMES.contains(&database.phase.name())
 }

@@ -1,13 +1,13 @@
 //! `CREATE` and `DROP TIER`: named objectives.
 
 use super::StatementSpec;
-use super::alter::{OwnerName, check_features};
+use super::alter::{OwnerName, check_features, stored};
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::setting_values::as_facts;
+use quorate_model::parameters::ParameterChanges;
 use quorate_model::settings::{Setting, SettingScope};
 use quorate_model::{Command, SqlError};
 use std::sync::Arc;
@@ -22,8 +22,9 @@ pub const CREATE: StatementSpec = StatementSpec {
         let name = tier(cursor)?;
         let like = if cursor.accept("LIKE") { Some(tier(cursor)?) } else { None };
         let has_values = cursor.accept("SET") || cursor.is_symbol('(');
-        let values = if has_values { read_changes(cursor, SettingScope::Tier, false)? } else { Vec::new() };
-        Ok(Arc::new(CreateTier { name, like, values }))
+        let (values, parameters) =
+            if has_values { read_changes(cursor, SettingScope::Tier, false)? } else { Default::default() };
+        Ok(Arc::new(CreateTier { name, like, values, parameters }))
     },
 };
 
@@ -45,17 +46,24 @@ struct CreateTier {
     name: String,
     like: Option<String>,
     values: SettingChanges,
+    parameters: ParameterChanges,
 }
 
 #[async_trait::async_trait]
 impl AdminStatement for CreateTier {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
-        check_features(&map, &self.values)?;
+        super::parameters::check(session, &map, SettingScope::Tier, &self.parameters, &Default::default())
+            .await?;
+        check_features(&map, SettingScope::Tier, &self.values)?;
         let like = self.like.clone().map(OwnerName::Tier);
         let like = like.as_ref().map(|name| name.find(&map)).transpose()?;
         let copy = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(like?, setting)?));
-        let values = SettingScope::Tier.settings().filter_map(copy).chain(as_facts(&self.values)).collect();
+        let inherited = like.map(|like| map.own_parameters(like)).unwrap_or_default();
+        let parameters =
+            inherited.into_iter().map(|(name, value)| (name, Some(value))).chain(self.parameters.clone());
+        let own = stored(&self.values, &parameters.collect());
+        let values = SettingScope::Tier.settings().filter_map(copy).chain(own).collect();
         let command = Command::CreateTier { name: self.name.clone(), values };
         session.propose(command).await?;
         Ok(StatementResult::Done("CREATE TIER"))

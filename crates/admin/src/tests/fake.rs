@@ -175,6 +175,13 @@ impl AdminContext for FakeCluster {
         CapacityReports::new()
     }
 
+    async fn check_parameters(
+        &self,
+        values: &quorate_model::parameters::Parameters,
+    ) -> Result<(), quorate_reconfig_agent::instance::ParameterFault> {
+        quorate_reconfig_agent::instance::Postgres::locate(None).unwrap().check_parameters(values).await
+    }
+
     async fn reports_by_node(&self) -> ReportsByNode {
         let reports = self.reports.lock();
         let of = |node| (node, reports.iter().filter(|report| report.node == node).cloned().collect());

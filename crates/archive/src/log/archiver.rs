@@ -75,8 +75,8 @@ struct ArchiverWork {
 impl Archiver {
     /// An empty branch begins with the segment of `first`, which is the redo point of the standby's last restartpoint,
     /// because a base backup begins there. While nothing is committed, that is noted every `quiet_every`.
-    pub fn new(branch: Branch, data: &Path, first: Lsn, quiet_every: TimeDelta) -> Archiver {
-        Archiver { branch, pg_wal: data.join("pg_wal"), first, quiet_every, work: None, stored_until: None }
+    pub fn new(branch: Branch, pg_wal: &Path, first: Lsn, quiet_every: TimeDelta) -> Archiver {
+        Archiver { branch, pg_wal: pg_wal.to_owned(), first, quiet_every, work: None, stored_until: None }
     }
 
     /// The next round lists the store again, and sends what it has lost if the standby still has that.

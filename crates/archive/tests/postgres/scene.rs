@@ -162,7 +162,7 @@ pub async fn ledger(instance: &Instance) -> String {
 
 pub async fn archiver_at(standby: &Instance, branch: &Branch) -> Archiver {
     let redo = standby.value("SELECT redo_lsn FROM pg_control_checkpoint()").await.parse().unwrap();
-    Archiver::new(branch.clone(), &standby.data(), redo, TimeDelta::zero())
+    Archiver::new(branch.clone(), &standby.data().join("pg_wal"), redo, TimeDelta::zero())
 }
 
 pub async fn received(standby: &Instance) -> Option<FlushedLog> {

@@ -264,6 +264,7 @@ impl EmptyMachine {
 
     /// The last write. It makes the machine a node in one step.
     pub fn finish(&self, draft: &ConfigDraft) -> anyhow::Result<()> {
+        self.require_mounts(&draft.table)?;
         let marker = unfinished_marker(&self.config_file);
         let heading = format!("# {} has written this file. The daemon reads it at its start.", self.command);
         write(
@@ -274,14 +275,38 @@ impl EmptyMachine {
         files::rename(&marker, &self.config_file).map_err(|error| unwritable(&self.config_file, error))
     }
 
+    fn is_run_by_systemd(&self) -> bool {
+        let units = ["/usr/lib", "/lib", "/etc"].map(|root| format!("{root}/systemd/system/quorate.service"));
+        self.config_file == Path::new(quorate_config::DEFAULT_PATH)
+            && units.iter().any(|unit| Path::new(unit).exists())
+    }
+
+    /// Has systemd wait for the disks, so that the node does not take a late mount for an empty disk.
+    fn require_mounts(&self, table: &toml::Table) -> anyhow::Result<()> {
+        let paths = ["data_dir", "wal_dir"].into_iter().filter_map(|key| table.get(key)?.as_str());
+        let quoted = |path: &str| {
+            format!("\"{}\"", path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
+        };
+        let paths =
+            Vec::from_iter(paths.filter(|path| *path != quorate_config::DEFAULT_DATA_DIR).map(quoted));
+        if paths.is_empty() || !self.is_run_by_systemd() {
+            return Ok(());
+        }
+        let directory = Path::new("/etc/systemd/system/quorate.service.d");
+        make_directory(directory)?;
+        write(
+            &directory.join("mounts.conf"),
+            &format!("[Unit]\nRequiresMountsFor={}", paths.join(" ")),
+            Secrecy::Public,
+        )
+    }
+
     /// How to start the daemon.
     pub fn start_command(&self) -> String {
-        let units = ["/usr/lib", "/lib", "/etc"].map(|root| format!("{root}/systemd/system/quorate.service"));
-        match self.config_file == Path::new(quorate_config::DEFAULT_PATH) {
-            true if units.iter().any(|unit| Path::new(unit).exists()) => {
-                "sudo systemctl enable --now quorate".to_owned()
-            }
-            _ => format!("quorate node --config {}", self.config_file.display()),
+        if self.is_run_by_systemd() {
+            "sudo systemctl enable --now quorate".to_owned()
+        } else {
+            format!("quorate node --config {}", self.config_file.display())
         }
     }
 }

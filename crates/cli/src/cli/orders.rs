@@ -44,6 +44,12 @@ pub struct SwitchoverArgs {
     /// The node of the new primary. Default: that of a secondary that is ready.
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
+    /// Wait this long, such as 10min, for a moment without long transactions. Clients go on meanwhile.
+    #[arg(long, value_name = "TIME")]
+    wait_for_transactions: Option<String>,
+    /// Give up instead of aborting a transaction.
+    #[arg(long)]
+    no_abort: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -140,8 +146,11 @@ impl LossArgs {
     }
 }
 
-pub async fn switchover(SwitchoverArgs { order, to, client }: SwitchoverArgs) -> anyhow::Result<()> {
-    order.give(&client, "SWITCHOVER DATABASE", &clause("TO", to.as_deref())).await
+pub async fn switchover(args: SwitchoverArgs) -> anyhow::Result<()> {
+    let wait =
+        args.wait_for_transactions.map(|time| format!(" WAIT {}", quote::text(&time))).unwrap_or_default();
+    let after = clause("TO", args.to.as_deref()) + &wait + if args.no_abort { " NO ABORT" } else { "" };
+    args.order.give(&args.client, "SWITCHOVER DATABASE", &after).await
 }
 
 pub async fn move_replica(MoveArgs { order, from, to, client }: MoveArgs) -> anyhow::Result<()> {

@@ -182,6 +182,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         seeds: Vec::new(),
         tls: TlsConfig::default(),
         data_dir: home.join("data"),
+        wal_dir: None,
         run_dir: run_dir(&home),
         tls_dir: home.join("tls"),
         cluster_key_file: directory.join("cluster.key"),

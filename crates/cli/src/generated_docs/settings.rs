@@ -14,8 +14,8 @@ fn page_is_current() {
     );
     page.code("sql", "ALTER DATABASE shop.app SET pool_mode = 'transaction';\nSHOW SETTINGS OF shop.app;\nALTER DATABASE shop.app RESET pool_mode;");
     page.paragraph(
-        "A database inherits from its server, and a server from the cluster. For the limits, a server or a database that\n\
-         has a `tier` inherits from that tier instead. Limits, and settings of placement, can change together in one\n\
+        "A database inherits from its server, and a server from the cluster. For limits and PostgreSQL's parameters, a server or a\n\
+         database that has a `tier` inherits from that tier instead. Those, and settings of replication and placement, can change together in one\n\
          `SET (name = value, …)`; each of the others takes a statement of its own. `RESET ALL` resets only the tier and the limits.",
     );
     for group in ALL.chunk_by(|a, b| a.group == b.group) {
@@ -27,6 +27,12 @@ fn page_is_current() {
             let default = default.map_or("unset".to_owned(), |text| format!("`{text}`"));
             page.row(setting.name, &[&scopes, &default, &expected(setting), setting.help]);
         }
+    }
+    page.heading("Fixed parameters");
+    page.paragraph("Every other [parameter of PostgreSQL](../parameters.md) can be set too, except its options for developers and these:");
+    page.table(&["Parameters", "Why"]);
+    for (names, reason) in quorate_model::settings::fixed::FIXED_PARAMETERS {
+        page.row(&names.join("`, `"), &[reason]);
     }
     page.check("settings.md");
 }

@@ -90,6 +90,7 @@ impl NodeEntry {
             |sum: u64, part: u64| if sign > 0 { sum.saturating_add(part) } else { sum.saturating_sub(part) };
         self.promised.millicores = change(self.promised.millicores, promise.millicores);
         self.promised.storage_bytes = change(self.promised.storage_bytes, promise.storage_bytes);
+        self.promised.memory_bytes = change(self.promised.memory_bytes, promise.memory_bytes);
     }
 }
 

@@ -200,6 +200,7 @@ impl BackendWatch {
             if let Some(activity) = &activity {
                 usage.backends = activity.backends.iter().map(|backend| backend.pid).collect();
                 usage.needed_log_bytes = activity.needed_log_bytes;
+                usage.log_budget_bytes = watched.instance.wal_budget_bytes();
             }
             let sizes = || usage.backends.iter().filter_map(|pid| now.memory.get(pid)).copied();
             let (memory_bytes, largest) = (sizes().sum(), sizes().max().unwrap_or(0));

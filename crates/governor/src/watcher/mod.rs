@@ -82,7 +82,7 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
 async fn charge_log(watched: &Watched) {
     let (mut charged, mut moved): (Option<Lsn>, _) = (None, Instant::now());
     while let Some(WatchRound { tenant, gate, changed, .. }) = watched.round() {
-        if !tenant.is_primary || tenant.objective.is_empty() {
+        if !tenant.is_primary || tenant.objective.is_empty() && gate.allowance.log.rate().is_none() {
             charged = None;
             let _ = timeout(PACE, changed.log.notified()).await;
             continue;

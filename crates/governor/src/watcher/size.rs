@@ -63,10 +63,10 @@ impl SizeWatch {
     }
 
     async fn measure(&mut self, watched: &Watched, position: Option<Lsn>) {
-        let data = watched.instance.paths().data.clone();
+        let paths = watched.instance.paths().clone();
         let timed = move || {
             let began = std::time::Instant::now();
-            (FileSizes::of(&data), began.elapsed())
+            (FileSizes::of(&paths.data, &paths.wal()), began.elapsed())
         };
         let Ok((now, took)) = tokio::task::spawn_blocking(timed).await else { return };
         // The least of recent times, because one that was preempted says nothing about the number of files.

@@ -38,6 +38,9 @@ impl PartitionMap {
             }
             Command::DropDatabase { server, name, now_ms } => self.purge_database(&server, &name, now_ms),
             Command::BeginSwitchover { database, to, now_ms } => self.begin_switchover(database, to, now_ms),
+            Command::BeginPatientSwitchover { database, to, options, now_ms } => {
+                self.begin_patient_switchover(database, to, options.0, now_ms)
+            }
             Command::BeginMove { database, from, to, now_ms } => self.begin_move(database, from, to, now_ms),
             Command::BeginForceRecover { database, candidate, now_ms } => {
                 self.begin_force_recover(database, candidate, now_ms)

@@ -5,8 +5,11 @@ use crate::operation::{MAX_KEY, may_force_recover};
 use crate::{
     BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Feature,
     NodeId, Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase,
-    Replica, ReplicaId, ReplicaState, TenantCommand,
+    Replica, ReplicaId, ReplicaState, SwitchoverOptions, TenantCommand,
 };
+
+/// A fact of a database: its latest patient switchover, with the options.
+const SWITCHOVER_OPTIONS: &str = "switchover_options";
 
 impl PartitionMap {
     /// Begins an operation once for each key.
@@ -212,6 +215,28 @@ impl PartitionMap {
         Ok(self.begin_operation(id, OperationKind::Switchover { to }, target, now_ms))
     }
 
+    pub(super) fn begin_patient_switchover(
+        &mut self,
+        id: DatabaseId,
+        to: Option<NodeId>,
+        options: SwitchoverOptions,
+        now_ms: u64,
+    ) -> Result<CommandResult, CommandError> {
+        let mut next = self.clone();
+        let begun = next.begin_switchover(id, to, now_ms)?;
+        let stored = serde_json::to_string(&(next.database(id)?.operation, options)).unwrap_or_default();
+        next.set_database_facts(id, [(SWITCHOVER_OPTIONS.to_owned(), stored)].into())?;
+        *self = next;
+        Ok(begun)
+    }
+
+    pub fn switchover_options(&self, operation: &Operation) -> SwitchoverOptions {
+        let stored = self.database_fact(operation.database, SWITCHOVER_OPTIONS);
+        let stored =
+            stored.and_then(|text| serde_json::from_str::<(OperationId, SwitchoverOptions)>(text).ok());
+        stored.filter(|(id, _)| *id == operation.id).map(|(_, options)| options).unwrap_or_default()
+    }
+
     pub(super) fn begin_move(
         &mut self,
         id: DatabaseId,
@@ -359,9 +384,11 @@ fn repeats(command: &Command, operation: &Operation) -> bool {
         (Command::Backup(BackupCommand::Restore(restore)), OperationKind::RestoreDatabase) => {
             operation.target == format!("{}.{}", restore.server, restore.name)
         }
-        (Command::BeginSwitchover { database, to, .. }, OperationKind::Switchover { to: asked }) => {
-            operation.database == *database && to == asked
-        }
+        (
+            Command::BeginSwitchover { database, to, .. }
+            | Command::BeginPatientSwitchover { database, to, .. },
+            OperationKind::Switchover { to: asked },
+        ) => operation.database == *database && to == asked,
         (
             Command::BeginMove { database, from, to, .. },
             OperationKind::MoveReplica { from_node, to: target, .. },

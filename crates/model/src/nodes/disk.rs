@@ -49,9 +49,9 @@ impl DiskReport {
     }
 }
 
-/// The disk that holds the replicas.
+/// The disk that holds the replicas, or that of their WAL if it is in a worse state.
 pub fn replica_disk(disks: &[DiskReport]) -> Option<&DiskReport> {
-    disks.iter().find(|disk| disk.keeps(DiskContent::Copies))
+    disks.iter().rev().filter(|disk| disk.keeps(DiskContent::Copies)).max_by_key(|disk| &disk.state)
 }
 
 impl fmt::Display for DiskReport {

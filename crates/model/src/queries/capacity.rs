@@ -1,10 +1,10 @@
-//! The five PostgreSQL settings that a hot standby needs at least as high as its primary. They belong to the cluster.
+//! The five PostgreSQL settings that a hot standby needs at least as high as its primary.
 //!
 //! In `cluster_settings`, `NAME` is what `ALTER CLUSTER` set and `initial.NAME` is the largest value that a node's
 //! configuration file has had. A node records its file's value as the fact `file.NAME`.
 
 use crate::settings::Setting;
-use crate::{Command, Facts, NodeId, PartitionMap};
+use crate::{Command, Database, Facts, NodeId, PartitionMap, SettingOwner};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::{Index, IndexMut, RangeInclusive};
@@ -31,7 +31,7 @@ impl ClusterSetting {
         Self::LocksPerTransaction,
     ];
 
-    fn setting(self) -> &'static Setting {
+    pub fn setting(self) -> &'static Setting {
         use crate::settings::*;
         &[
             MAX_CONNECTIONS,
@@ -61,10 +61,13 @@ impl ClusterSetting {
     /// Sets the cluster's value, or with `None` returns to that of the files.
     pub fn alter(self, value: Option<u32>, now_ms: u64) -> Command {
         let value = value.map(|value| value.to_string()).unwrap_or_default();
-        Command::SetClusterSettings(
-            [(self.name().to_owned(), value), (REVISION.to_owned(), now_ms.to_string())].into(),
-        )
+        Command::SetClusterSettings([(self.name().to_owned(), value), new_revision(now_ms)].into())
     }
+}
+
+/// The cluster's fact by which values that failed are tried again.
+pub fn new_revision(now_ms: u64) -> (String, String) {
+    (REVISION.to_owned(), now_ms.to_string())
 }
 
 /// A value for each [`ClusterSetting`].
@@ -115,11 +118,11 @@ impl fmt::Display for Capacity {
     }
 }
 
-/// What every instance is to run with.
+/// What the instances of a database are to run with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapacityGoal {
     pub values: Capacity,
-    /// Changes with every `ALTER CLUSTER`, so that repeating the statement retries values that failed.
+    /// Changes with every `ALTER` of these settings, so that repeating the statement retries values that failed.
     pub revision: u64,
 }
 
@@ -135,6 +138,18 @@ impl PartitionMap {
     /// What `ALTER CLUSTER` set.
     pub fn altered_value(&self, setting: ClusterSetting) -> Option<u32> {
         self.cluster_number(setting.name())
+    }
+
+    /// The cluster's goal, with the values that the database has or inherits.
+    pub fn capacity_goal_of(&self, database: &Database) -> Option<CapacityGoal> {
+        let mut goal = self.capacity_goal()?;
+        let owners = self.inheritance(SettingOwner::Database(database), true);
+        let below_cluster = Vec::from_iter(owners.filter(|owner| !matches!(owner, SettingOwner::Cluster)));
+        for setting in ClusterSetting::ALL {
+            let own = |owner: &SettingOwner<'_>| self.own_setting(*owner, setting.setting())?.parse().ok();
+            goal.values[setting] = below_cluster.iter().find_map(own).unwrap_or(goal.values[setting]);
+        }
+        Some(goal)
     }
 
     /// `None` until every node has recorded what its file says.

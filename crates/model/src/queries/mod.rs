@@ -6,6 +6,7 @@ pub mod capacity;
 mod features;
 pub mod lookup;
 pub mod needs;
+pub mod parameters;
 pub mod postgres;
 pub mod promises;
 pub mod setting_values;

@@ -18,6 +18,7 @@ const SECONDARY_DIVISOR: u64 = 4;
 pub struct Promised {
     pub millicores: u64,
     pub storage_bytes: u64,
+    pub memory_bytes: u64,
     /// That of the database with the most.
     pub session_memory_bytes: u64,
 }
@@ -28,6 +29,7 @@ impl Promised {
         Promised {
             millicores: self.millicores + of(Term::Cpu) / if is_primary { 1 } else { SECONDARY_DIVISOR },
             storage_bytes: self.storage_bytes.saturating_add(of(Term::Storage)),
+            memory_bytes: self.memory_bytes.saturating_add(of(Term::Memory)),
             session_memory_bytes: self.session_memory_bytes.max(of(Term::SessionMemory)),
         }
     }
@@ -95,6 +97,7 @@ impl PartitionMap {
         let rules = [
             (Term::Cpu, CORES_FACT, 80, "processors", before.millicores, after.millicores),
             (Term::Storage, DISK_FACT, 80, "of disk", before.storage_bytes, after.storage_bytes),
+            (Term::Memory, MEMORY_FACT, 90, "of memory", before.memory_bytes, after.memory_bytes),
             (
                 Term::SessionMemory,
                 MEMORY_FACT,

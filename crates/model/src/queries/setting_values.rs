@@ -6,7 +6,7 @@
 use crate::access::AccessCommand;
 use crate::backups::settings::{ArchiveOwner, ArchiveSetting};
 use crate::objective::{FACT_PREFIX, built_in};
-use crate::settings::{Setting, SettingScope, TIER};
+use crate::settings::{FAILOVER, Setting, SettingScope, TIER};
 use crate::{
     AllowList, BackupCommand, ClientAuth, ClusterSetting, Command, Commits, Database, DatabaseOption, Facts,
     ObjectiveOwner, OutcomeTracking, PartitionMap, PoolMode, Reads, Server, ServerOption, TenantCommand,
@@ -43,19 +43,37 @@ impl PartitionMap {
     /// The value in force. A database inherits from its server, and that from the cluster. If a tier can have the
     /// setting, whoever names a tier inherits from it instead, and the tier from the cluster.
     pub fn setting<'m>(&'m self, owner: SettingOwner<'m>, setting: &Setting) -> SettingValue<'m> {
-        let tier = |name: Option<&'m str>| {
-            name.filter(|_| setting.scopes.contains(&SettingScope::Tier)).map(SettingOwner::Tier)
-        };
-        let parent = |owner: &SettingOwner<'m>| match *owner {
+        let own = |owner| Some(SettingValue { text: self.own_setting(owner, setting)?, source: Some(owner) });
+        let default = || SettingValue { text: setting.default.to_owned(), source: None };
+        self.inheritance(owner, setting.scopes.contains(&SettingScope::Tier))
+            .find_map(own)
+            .unwrap_or_else(default)
+    }
+
+    /// `owner`, and those that it inherits from, the nearest first.
+    pub(super) fn inheritance<'m>(
+        &'m self,
+        owner: SettingOwner<'m>,
+        with_tiers: bool,
+    ) -> impl Iterator<Item = SettingOwner<'m>> {
+        let tier = move |name: Option<&'m str>| name.filter(|_| with_tiers).map(SettingOwner::Tier);
+        let parent = move |owner: &SettingOwner<'m>| match *owner {
             SettingOwner::Cluster => None,
             SettingOwner::Tier(_) => Some(SettingOwner::Cluster),
             SettingOwner::Server(_) => tier(self.stored(*owner, &TIER)).or(Some(SettingOwner::Cluster)),
             SettingOwner::Database(database) => tier(self.stored(*owner, &TIER))
                 .or(self.servers.get(&database.server).map(SettingOwner::Server)),
         };
-        let own = |owner| Some(SettingValue { text: self.own_setting(owner, setting)?, source: Some(owner) });
-        let default = || SettingValue { text: setting.default.to_owned(), source: None };
-        std::iter::successors(Some(owner), parent).find_map(own).unwrap_or_else(default)
+        std::iter::successors(Some(owner), parent)
+    }
+
+    /// [`PartitionMap::setting`] of a quantity or a time. `None` for `unlimited` and `never`.
+    pub fn limit_setting(&self, database: &Database, setting: &Setting) -> Option<u64> {
+        self.setting(SettingOwner::Database(database), setting).text.parse().ok().filter(|value| *value > 0)
+    }
+
+    pub fn is_failover_suspended(&self, owner: SettingOwner<'_>) -> bool {
+        self.setting(owner, &FAILOVER).text == "suspended"
     }
 
     /// [`PartitionMap::setting`] of an integer. A later release may have stored one outside this release's range.
@@ -125,19 +143,16 @@ impl PartitionMap {
         changes: &[(&Setting, Option<String>)],
         now_ms: u64,
     ) -> Option<Command> {
-        let (server, name) = match owner {
-            SettingOwner::Cluster => Default::default(),
-            SettingOwner::Tier(name) => (String::new(), name.to_owned()),
-            SettingOwner::Server(server) => (server.name.clone(), String::new()),
-            SettingOwner::Database(database) => {
-                (self.servers.get(&database.server)?.name.clone(), database.name.clone())
-            }
-        };
-        if changes.iter().any(|(setting, _)| setting.has_own_command()) {
+        if changes.iter().any(|(setting, _)| setting.has_own_command(owner.scope())) {
             let [(setting, value)] = changes else { return None };
-            return own_command(owner.scope(), (server, name), setting, value.as_deref(), now_ms);
+            return own_command(owner.scope(), self.names_of(owner)?, setting, value.as_deref(), now_ms);
         }
-        let changes = as_facts(changes);
+        self.change_stored(owner, as_facts(changes))
+    }
+
+    /// The command for settings without one of their own, and for [parameters](super::parameters).
+    pub fn change_stored(&self, owner: SettingOwner<'_>, changes: Facts) -> Option<Command> {
+        let (server, name) = self.names_of(owner)?;
         let owner = match owner {
             SettingOwner::Cluster => return Some(Command::SetClusterSettings(changes)),
             SettingOwner::Tier(_) => ObjectiveOwner::Tier(name),
@@ -145,6 +160,18 @@ impl PartitionMap {
             SettingOwner::Database(_) => ObjectiveOwner::Database { server, name },
         };
         Some(Command::SetObjective { owner, changes })
+    }
+
+    /// A server's name, and that of a database or a tier.
+    fn names_of(&self, owner: SettingOwner<'_>) -> Option<(String, String)> {
+        Some(match owner {
+            SettingOwner::Cluster => Default::default(),
+            SettingOwner::Tier(name) => (String::new(), name.to_owned()),
+            SettingOwner::Server(server) => (server.name.clone(), String::new()),
+            SettingOwner::Database(database) => {
+                (self.servers.get(&database.server)?.name.clone(), database.name.clone())
+            }
+        })
     }
 }
 
@@ -158,8 +185,8 @@ pub fn as_facts(changes: &[(&Setting, Option<String>)]) -> Facts {
 
 impl Setting {
     /// Such a setting cannot change in one statement with others.
-    pub fn has_own_command(&self) -> bool {
-        own_command(self.scopes[0], Default::default(), self, None, 0).is_some()
+    pub fn has_own_command(&self, scope: SettingScope) -> bool {
+        own_command(scope, Default::default(), self, None, 0).is_some()
     }
 }
 
@@ -198,7 +225,9 @@ fn own_command(
         "tls" => {
             Command::Access(AccessCommand::SetServerTls { server, rule: value.and_then(TlsRule::named) })
         }
-        _ if capacity(setting).is_some() => capacity(setting)?.alter(number, now_ms),
+        _ if scope == SettingScope::Cluster && capacity(setting).is_some() => {
+            capacity(setting)?.alter(number, now_ms)
+        }
         _ => {
             let owner = match scope {
                 SettingScope::Database => ArchiveOwner::Database { server, name },

@@ -60,6 +60,16 @@ pub enum OperationKind {
     RestoreDatabase,
 }
 
+/// What a switchover does about long transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SwitchoverOptions {
+    /// How long it waits for a moment without them, while clients go on.
+    pub wait_ms: u64,
+    /// After that it gives up, instead of aborting them.
+    pub never_aborts: bool,
+}
+
 /// The progress of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OperationStep {
@@ -93,6 +103,8 @@ pub enum OperationStep {
     /// restore in place: the result has the name, and the former database is being closed. It can no longer be
     /// cancelled.
     Replacing { former: DatabaseId },
+    /// switchover: what it waits for while clients still work, in words. Since 0.9.
+    Waiting(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -169,7 +181,7 @@ impl OperationKind {
             OperationKind::CreateDatabase => 15 * MINUTE,
             OperationKind::DropDatabase => 5 * MINUTE,
             OperationKind::Switchover { .. } => 5 * MINUTE,
-            OperationKind::MoveReplica { .. } => 24 * 60 * MINUTE,
+            OperationKind::MoveReplica { .. } => 7 * 24 * 60 * MINUTE,
             OperationKind::ForceRecover { .. } => 15 * MINUTE,
             OperationKind::RestoreDatabase => 48 * 60 * MINUTE,
         }
@@ -199,6 +211,7 @@ impl OperationStep {
             OperationStep::RollingBack { .. } => "taking_back",
             OperationStep::Restoring(_) => "restoring",
             OperationStep::Replacing { .. } => "replacing",
+            OperationStep::Waiting(_) => "waiting",
         }
     }
 }
@@ -218,7 +231,7 @@ impl fmt::Display for OperationStep {
             OperationStep::Asking => f.write_str("asking who answers"),
             OperationStep::Recovering { survivor } => write!(f, "recovering with {survivor}"),
             OperationStep::RollingBack { replica } => write!(f, "taking back {replica}"),
-            OperationStep::Restoring(text) => f.write_str(text),
+            OperationStep::Restoring(text) | OperationStep::Waiting(text) => f.write_str(text),
             OperationStep::Replacing { .. } => f.write_str("ending the sessions on the former data"),
         }
     }

@@ -1,5 +1,6 @@
 //! What operators set on the cluster, a tier, a server or a database. A new setting is one row of the table.
 
+pub mod fixed;
 mod table;
 mod units;
 
@@ -53,6 +54,7 @@ pub enum SettingGroup {
     Access,
     Postgres,
     Limits,
+    Replication,
     Backups,
     Placement,
 }

@@ -16,6 +16,7 @@ const CLUSTER: &[SettingScope] = &[Cluster];
 const SERVER: &[SettingScope] = &[Server];
 const DATABASE: &[SettingScope] = &[Database];
 const INHERITED: &[SettingScope] = &[Cluster, Server, Database];
+const EVERYWHERE: &[SettingScope] = &[Cluster, Tier, Server, Database];
 const LIMIT: &[SettingScope] = &[Tier, Server, Database];
 
 /// A row is `CONSTANT "name": kind = "default", scopes, group;`. One that the previous release would ignore ends with
@@ -63,15 +64,15 @@ settings! {
 
     // PostgreSQL's ranges, less the values that leave too little for the daemon's sessions, standbys and base backups.
     /// Connections of each instance, 12 of which are reserved for the daemon.
-    MAX_CONNECTIONS "max_connections": Integer(20, BACKENDS) = "120", CLUSTER, Postgres;
+    MAX_CONNECTIONS "max_connections": Integer(20, BACKENDS) = "120", EVERYWHERE, Postgres;
     /// Prepared transactions of each instance.
-    MAX_PREPARED_TRANSACTIONS "max_prepared_transactions": Integer(0, BACKENDS) = "32", CLUSTER, Postgres;
+    MAX_PREPARED_TRANSACTIONS "max_prepared_transactions": Integer(0, BACKENDS) = "32", EVERYWHERE, Postgres;
     /// WAL senders of each instance.
-    MAX_WAL_SENDERS "max_wal_senders": Integer(10, BACKENDS) = "16", CLUSTER, Postgres;
+    MAX_WAL_SENDERS "max_wal_senders": Integer(10, BACKENDS) = "16", EVERYWHERE, Postgres;
     /// Background workers of each instance.
-    MAX_WORKER_PROCESSES "max_worker_processes": Integer(0, BACKENDS) = "8", CLUSTER, Postgres;
+    MAX_WORKER_PROCESSES "max_worker_processes": Integer(0, BACKENDS) = "8", EVERYWHERE, Postgres;
     /// Sizes the lock table of each instance.
-    MAX_LOCKS_PER_TRANSACTION "max_locks_per_transaction": Integer(10, i32::MAX as u32) = "64", CLUSTER, Postgres;
+    MAX_LOCKS_PER_TRANSACTION "max_locks_per_transaction": Integer(10, i32::MAX as u32) = "64", EVERYWHERE, Postgres;
 
     // The lower limits leave enough for a session to log in and for an empty database to exist.
     /// A named set of the limits below. A database's own tier replaces the limits that it inherits.
@@ -80,6 +81,8 @@ settings! {
     CPU "cpu": Quantity(Cores, 10, 100_000) = "unlimited", LIMIT, Limits;
     /// CPUs that its sessions use at most.
     CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits;
+    /// Memory for each replica. It sizes PostgreSQL's caches, and is reserved on the replica's node.
+    MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits, needs Parameters;
     /// Private memory of one backend.
     SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
     // PostgreSQL counts them in a signed 32-bit number of kB.
@@ -103,6 +106,14 @@ settings! {
     TRANSACTION_LOG "transaction_log": Quantity(Bytes, MB, 1 << 50) = "unlimited", LIMIT, Limits;
     /// A session's rows in `pg_locks`.
     TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits;
+
+    /// Whether a lost primary is replaced. While suspended, the database waits for its primary to return.
+    FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication, needs FailoverSettings;
+    /// Writers are slowed so that each secondary can replay its WAL within this time.
+    RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication, needs FailoverSettings;
+    // The range of pg_basebackup's --max-rate.
+    /// How fast a new replica copies the data files.
+    COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication, needs FailoverSettings;
 
     /// The directory or object storage for backups.
     ARCHIVE "archive": ArchiveAddress = "none", INHERITED, Backups;

@@ -21,6 +21,7 @@ use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
+use quorate_reconfig_agent::instance::{ParameterFault, Postgres};
 use quorate_reconfig_agent::protocol::{
     AgentRequest, ask_capacities, ask_disks, ask_reports, collect_reports,
 };
@@ -38,6 +39,7 @@ const SUSPECT_DEADLINE: Duration = Duration::from_secs(2);
 pub struct AdminService {
     pub node: NodeId,
     pub config: Arc<Config>,
+    pub postgres: Arc<Postgres>,
     pub map: MapHandle,
     pub ring: Ring,
     pub peers: Arc<Peers>,
@@ -97,6 +99,13 @@ impl AdminContext for AdminService {
 
     async fn capacities(&self) -> CapacityReports {
         ask_capacities(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
+    }
+
+    async fn check_parameters(
+        &self,
+        values: &quorate_model::parameters::Parameters,
+    ) -> Result<(), ParameterFault> {
+        self.postgres.check_parameters(values).await
     }
 
     async fn reports_by_node(&self) -> ReportsByNode {

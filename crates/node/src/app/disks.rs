@@ -15,6 +15,7 @@ pub fn places(config: &Config) -> Vec<MonitoredDirectory> {
         (DiskContent::Map, part_of(data, "map")),
         (DiskContent::Sockets, config.run_dir.clone()),
     ];
+    uses.extend(config.wal_dir.clone().map(|directory| (DiskContent::Copies, directory)));
     uses.extend(log_directory().map(|directory| (DiskContent::Log, directory)));
     by_disk(uses, device)
 }
@@ -33,6 +34,7 @@ fn by_disk(
     for (kept, directory) in uses {
         let on = device(&directory);
         match disks.iter_mut().find(|(known, _)| on.is_some() && *known == on) {
+            Some((_, place)) if place.keeps.contains(&kept) => {}
             Some((_, place)) => place.keeps.push(kept),
             None => disks.push((on, MonitoredDirectory { directory, keeps: vec![kept] })),
         }

@@ -121,7 +121,16 @@ pub async fn open(
     std::fs::create_dir_all(&plan.run_dir)?;
     users.shared.check_reaches(&replicas)?;
     users.shared.check_reaches(&plan.run_dir)?;
-    let users = users.that_reach(&[&replicas, &plan.run_dir]);
+    if let Some(wal_dir) = &config.wal_dir {
+        // Not created: its disk may not be mounted.
+        anyhow::ensure!(
+            wal_dir.is_dir(),
+            "wal_dir {} is no directory; hint: mount its disk, or create it",
+            wal_dir.display()
+        );
+        users.shared.check_reaches(wal_dir)?;
+    }
+    let users = users.that_reach(&[&replicas, &plan.run_dir, config.wal_dir.as_ref().unwrap_or(&replicas)]);
 
     let streams = StreamRuntime::start(plan.workers)?;
     let peers = Peers::with_streams(identity.clone(), BTreeMap::new(), streams.handle());
@@ -138,7 +147,7 @@ pub async fn open(
         cluster: config.cluster_id(),
         on_outdated: Arc::new(move || quorate_reconfig_agent::agent::mark_all_restored(&replicas)),
         replace_after: Duration::from_millis(plan.timers.replace_after),
-        ..MapConfig::new(node, plan.data_dir.join("map"), nodes)
+        ..MapConfig::new(node, plan.data_dir.join("map"), nodes).with_patience(plan.limits.patience)
     };
     let map = MapHandle::start(map_config, peers.clone()).await?;
     let (known, stored) = (map.watch(), map.last_known());
@@ -180,7 +189,16 @@ pub async fn open(
 
     let link = EnrolmentLink { identity, directory };
     let (own, serving) = (Arc::new(config.clone()), OnceLock::new());
-    let operator = Arc::new(AdminService { node, config: own, map, ring, peers, link, serving });
+    let operator = Arc::new(AdminService {
+        node,
+        config: own,
+        postgres: postgres.clone(),
+        map,
+        ring,
+        peers,
+        link,
+        serving,
+    });
     let AdminService { map, ring, peers, link, .. } = operator.as_ref();
     peers.register_enrolment(EnrolmentService::new(
         config.clone(),
@@ -206,6 +224,7 @@ impl App {
         facts::add_users(&users, &mut facts);
         let host_config = HostConfig {
             replicas_dir: no_links::resolved(plan.data_dir.join("replicas")),
+            wal_dir: self.operator.config.wal_dir.clone(),
             run_dir: plan.run_dir,
             postgres: postgres.clone(),
             users,
@@ -242,7 +261,6 @@ impl App {
         let governed = GovernorParts {
             node,
             config: plan.throttle,
-            limits: plan.limits,
             replicas_dir: plan.data_dir.join("replicas"),
             map: map.clone(),
             peers: peers.clone(),

@@ -276,6 +276,12 @@ fn plan(
     let listen = &config.listen;
     let timings = &config.timings;
     let file_settings = config.limits.cluster_settings();
+    let timers = Timers {
+        shrink_after: timings.shrink_after_ms,
+        replace_after: timings.replace_after_s.saturating_mul(1_000),
+        drain: timings.drain_ms,
+        ..Timers::following(timings.suspect_after_ms)
+    };
     Ok(NodeSettings {
         record: config.record(),
         peer_listen: listen.peer,
@@ -286,12 +292,6 @@ fn plan(
         run_dir: config.run_dir.clone(),
         pg_bin: config.pg_bin.clone(),
         disks,
-        timers: Timers {
-            shrink_after: timings.shrink_after_ms,
-            replace_after: timings.replace_after_s.saturating_mul(1_000),
-            drain: timings.drain_ms,
-            ..Timers::default()
-        },
         suspect_after: Duration::from_millis(timings.suspect_after_ms),
         lease: Duration::from_millis(timings.lease_ms),
         hold: Duration::from_secs(timings.hold_s),
@@ -300,8 +300,10 @@ fn plan(
         limits: InstanceLimits {
             capacity: file_settings.iter().fold(Capacity::default(), |all, (s, value)| all.with(*s, *value)),
             shared_buffers_mib: config.limits.shared_buffers_mib,
+            patience: Duration::from_millis(timers.patience()),
             ..InstanceLimits::default()
         },
+        timers,
         file_settings,
         max_sessions_node: config.limits.max_sessions,
         max_sessions_server: config.limits.max_sessions_per_server,

@@ -55,6 +55,15 @@ const LAG: SeriesSpec = SeriesSpec {
         "By how much this node's secondary is behind the log that it knows of.",
     )
 };
+const REPLAY_LAG: SeriesSpec = SeriesSpec {
+    name: "quorate_replica_replay_lag_seconds",
+    help: "An estimate of how long this node's secondary needs to replay the WAL that it knows of.",
+    ..LAG
+};
+const REPLAY_LAG_BYTES: SeriesSpec =
+    SeriesSpec { name: "quorate_replica_replay_lag_bytes", help: "The size of that WAL.", ..LAG };
+const RECOVERY_TIME: SeriesSpec =
+    gauge_of("quorate_database_recovery_time_seconds", "Its `recovery_time`. Absent if that is `never`.");
 const COMMIT_WAIT: SeriesSpec = gauge_of(
     "quorate_commit_wait_seconds",
     "How long the latest commits waited for a secondary, as of the scrape before. Absent while nothing is written.",
@@ -81,13 +90,16 @@ const SESSION_WAIT: SeriesSpec = SeriesSpec {
 };
 
 /// For the reference.
-pub const DATABASE_SERIES: [SeriesSpec; 12] = [
+pub const DATABASE_SERIES: [SeriesSpec; 15] = [
     OPEN,
     COPIES,
     WANTED,
     FAILOVERS,
     OPEN_SECONDS,
     LAG,
+    REPLAY_LAG,
+    REPLAY_LAG_BYTES,
+    RECOVERY_TIME,
     COMMIT_WAIT,
     ID_AGE,
     TRANSACTIONS,
@@ -197,7 +209,13 @@ impl DatabaseMetrics {
             let standby =
                 reports.iter().rfind(|r| r.database == database.id && r.role == InstanceRole::Standby);
             if let Some(report) = standby {
-                page.add(&LAG, &[labels[0], labels[1], &map.name_of(me)], report.lag_bytes);
+                let labels = [labels[0], labels[1], &map.name_of(me)];
+                page.add(&LAG, &labels, report.lag_bytes);
+                page.add(&REPLAY_LAG, &labels, report.details.replay_lag_ms as f64 / 1e3);
+                page.add(&REPLAY_LAG_BYTES, &labels, report.details.replay_lag_bytes);
+            }
+            if let Some(seconds) = map.limit_setting(database, &quorate_model::settings::RECOVERY_TIME) {
+                page.add(&RECOVERY_TIME, &labels, seconds);
             }
             if let Some(figures) = figures.get(&database.id).filter(|_| is_open) {
                 page.add(&ID_AGE, &labels, figures.transaction_id_age);

@@ -70,9 +70,13 @@ pub fn execute(state: &mut WritesState, letter: OrderKey, what: OrderAction) -> 
             return refused.map(Err);
         }
         OrderAction::Open => return Some(open(state, id, epoch)),
-        OrderAction::Checkpoint => replica.fencing.check_epoch(id, epoch).map(|()| OrderReply::Done),
+        OrderAction::Checkpoint | OrderAction::CheckTransactions { .. } => {
+            replica.fencing.check_epoch(id, epoch).map(|()| OrderReply::Done)
+        }
         OrderAction::PrepareSource => replica.fencing.check_leading(id, epoch).map(|()| OrderReply::Done),
-        OrderAction::Retire { .. } => return Some(retire(state, id, epoch)),
+        OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
+            return Some(retire(state, id, epoch));
+        }
     };
     Some(outcome)
 }

@@ -49,6 +49,7 @@ pub struct SimInstance {
     downstream: Arc<SimDownstream>,
     process: watch::Sender<PostmasterState>,
     run: Mutex<Option<Run>>,
+    replayed: Mutex<Lsn>,
     /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
 }
@@ -78,6 +79,7 @@ impl SimInstance {
             downstream,
             process: watch::Sender::new(PostmasterState::Down),
             run: Mutex::default(),
+            replayed: Mutex::default(),
             lifecycle: tokio::sync::Mutex::default(),
         })
     }
@@ -193,6 +195,15 @@ impl SimInstance {
         run
     }
 
+    /// Replay stands still while it is slow on this node.
+    fn replayed(&self, end: Lsn) -> Lsn {
+        let mut replayed = self.replayed.lock();
+        if !self.context.conditions.has_slow_replay(self.context.node) {
+            *replayed = end;
+        }
+        end.min(*replayed)
+    }
+
     /// Fails if the disk is full.
     fn check_space(&self) -> Result<(), InstanceError> {
         let Some((fault, _)) = self.context.conditions.fault_of(self.context.node) else { return Ok(()) };
@@ -252,6 +263,13 @@ impl SimInstance {
     async fn become_primary(&self, run: &Run) -> Result<(), InstanceError> {
         let lost = |_| InstanceError::Lost { what: "promoting" };
         let server = &run.server;
+        let is_behind = || {
+            let end = self.disk.content().end();
+            self.replayed(end) < end
+        };
+        while is_behind() && !server.has_exited() {
+            sleep(10 * POLL).await;
+        }
         self.disk.content().promoting = true;
         run.stop_receiving.cancel();
         self.detached(server).await;
@@ -331,7 +349,7 @@ impl ReplicaInstance for SimInstance {
         Ok(())
     }
 
-    async fn seed(&self) -> Result<(), InstanceError> {
+    async fn seed(&self, _rate: Option<u64>) -> Result<(), InstanceError> {
         const WHAT: &str = "pg_basebackup";
         let _only_one = self.lifecycle.lock().await;
         if self.process.borrow().is_live() {
@@ -458,10 +476,12 @@ impl ReplicaInstance for SimInstance {
         let server = self.run()?.server;
         let content = server.disk.content();
         let end = content.end();
+        let replayed = self.replayed(end);
         Ok(InstanceProgress {
             in_recovery: server.role() == SimRole::Standby,
             receive_lsn: Some(end),
-            replay_lsn: Some(end),
+            replay_lsn: Some(replayed),
+            has_backlog: replayed < end,
             flush_lsn: end,
             timeline: content.timeline(),
             epoch: wal::epoch_of(&content.records[..content.flushed]),

@@ -2,7 +2,7 @@
 
 use crate::agent::host::{PrimaryTunnels, ReplicaInstance, StandbyTunnel};
 use crate::instance::{
-    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, SeedOptions, StopMode,
 };
 use crate::tunnel::{Downstream, DownstreamStatus, Route, Upstreams};
 use quorate_model::{DatabaseId, Epoch, Lsn, Position, ReplicaId};
@@ -33,8 +33,8 @@ impl ReplicaInstance for Instance {
         Instance::bootstrap(self, plan).await
     }
 
-    async fn seed(&self) -> Result<(), InstanceError> {
-        Instance::seed(self, &self.paths().tunnel).await
+    async fn seed(&self, rate: Option<u64>) -> Result<(), InstanceError> {
+        Instance::seed(self, &self.paths().tunnel, SeedOptions { rate, has_slot: true }).await
     }
 
     async fn start(&self) -> Result<(), InstanceError> {
@@ -127,10 +127,6 @@ impl ReplicaInstance for Instance {
         Instance::is_log_gone(self)
     }
 
-    async fn has_lost_slot(&self) -> bool {
-        Instance::has_lost_slot(self).await
-    }
-
     fn real(&self) -> Option<&Instance> {
         Some(self)
     }
@@ -202,6 +198,10 @@ impl PrimaryTunnels for Upstreams {
 
     async fn cut_all(&self, database: DatabaseId) {
         Upstreams::cut_all(self, database).await;
+    }
+
+    async fn fence(&self, database: DatabaseId) {
+        Upstreams::fence(self, database).await;
     }
 
     fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {

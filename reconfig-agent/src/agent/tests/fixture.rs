@@ -174,7 +174,7 @@ impl ReplicaInstance for FakeInstance {
         Ok(())
     }
 
-    async fn seed(&self) -> Result<(), InstanceError> {
+    async fn seed(&self, _: Option<u64>) -> Result<(), InstanceError> {
         let held = self.seeds.lock().clone();
         if let Some(held) = held {
             held.pass().await;
@@ -407,7 +407,7 @@ impl GateControl for Gate {
         self.deeds.add("hold");
     }
     fn close(&self, _: DatabaseId, _: &str) {}
-    async fn park(&self, _: DatabaseId, _: Duration) -> (u32, u32) {
+    async fn park(&self, _: DatabaseId, _: Duration, _: bool) -> (u32, u32) {
         (0, 0)
     }
     fn set_lease(&self, _: DatabaseId, until: BootTime) {

@@ -15,8 +15,13 @@ impl Actor {
     pub(super) fn order(&mut self, database: &Database, order: Order) {
         let Some(node) = database.node_of(order.replica) else { return };
         let kind = order.action.kind();
+        let mut deadline = deadline(&order.action) + Duration::from_millis(self.timers.patience());
         if let Some(progress) = self.progress.get_mut(&database.id) {
             progress.in_flight.insert((kind, order.replica));
+            // A node that is up and has failed to answer may have a slow disk.
+            if !self.nodes.down.contains_key(&node) {
+                deadline *= 1 + progress.failures_of(kind, order.replica).min(3);
+            }
         }
         if kind == OrderKind::Open && matches!(database.phase, Phase::Promoting { .. }) {
             self.lap(database.id, "lease");
@@ -31,7 +36,7 @@ impl Actor {
         let given =
             SentOrder { kind, replica: order.replica, epoch: order.epoch, phase: database.phase.name() };
         tokio::spawn(async move {
-            let outcome = send_order(&peers, node, order).await;
+            let outcome = send_order(&peers, node, order, deadline).await;
             let _ = inbox.send(CoordinatorEvent::OrderFinished { database: id, sent: given, outcome }).await;
         });
     }
@@ -44,7 +49,8 @@ impl Actor {
         now: u64,
     ) {
         let SentOrder { kind, replica, epoch, phase } = given;
-        if let Err(failure) = &outcome {
+        // A patient switchover asks several times a second.
+        if let Some(failure) = outcome.as_ref().err().filter(|_| kind != OrderKind::CheckTransactions) {
             tracing::info!(database = %id, %replica, order = kind.name(), %failure, "an order failed");
         }
         let retry = self.timers.retry;
@@ -72,12 +78,14 @@ fn deadline(what: &OrderAction) -> Duration {
     match what {
         OrderAction::Fence => Duration::from_millis(2_000),
         OrderAction::Open => Duration::from_secs(2),
-        OrderAction::Attach { .. } => Duration::from_secs(5),
+        OrderAction::Attach { .. } | OrderAction::CheckTransactions { .. } => Duration::from_secs(5),
         OrderAction::Barrier { .. } => Duration::from_secs(6),
         OrderAction::Promote { .. } => Duration::from_secs(20),
         OrderAction::Checkpoint => Duration::from_secs(30),
         OrderAction::PrepareSource => Duration::from_secs(120),
-        OrderAction::Retire { drain_ms } => Duration::from_millis(drain_ms + 20_000),
+        OrderAction::Retire { drain_ms } | OrderAction::RetireIfDrained { drain_ms } => {
+            Duration::from_millis(drain_ms + 20_000)
+        }
     }
 }
 
@@ -85,8 +93,8 @@ async fn send_order(
     peers: &Arc<dyn PeerNetwork>,
     node: NodeId,
     order: Order,
+    deadline: Duration,
 ) -> Result<OrderReply, OrderError> {
-    let deadline = deadline(&order.action);
     let body = encode(&AgentRequest::Order(order));
     let answer = peers
         .call(node, Service::Agent, body, deadline)

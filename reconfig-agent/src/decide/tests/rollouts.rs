@@ -21,7 +21,7 @@ fn play(goal: CapacityGoal, fails: &str) -> String {
     let (database, mut reports) = whole();
     let mut steps = Vec::new();
     for _ in 0..20 {
-        let (name, id, values) = match next_step(&database, goal, &reports) {
+        let (name, id, values) = match next_step(&database, goal, 0, &reports) {
             RolloutStep::Check(id, _) => ("check", id, reports[&id].running),
             RolloutStep::Restart(id, values) => ("restart", id, values),
             // The replicas swap roles, so all that changes is what the primary runs with.
@@ -65,7 +65,7 @@ fn a_change_waits_for_every_copy_and_for_sessions_that_would_not_fit() {
     let waits = |id, harm: fn(&mut quorate_model::ReplicaReport)| {
         let mut reports = reports.clone();
         harm(&mut reports.get_mut(&id).unwrap().report);
-        matches!(next_step(&database, goal(60), &reports), RolloutStep::Wait(_))
+        matches!(next_step(&database, goal(60), 0, &reports), RolloutStep::Wait(_))
     };
     assert!(waits(voter, |report| report.streaming = None));
     assert!(waits(voter, |report| report.run = RunState::Impaired("paused".to_owned())));

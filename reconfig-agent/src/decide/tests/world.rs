@@ -467,8 +467,10 @@ impl World {
                 fake.gate = GateReport::Open(order.epoch.term());
                 OrderReply::Done
             }
-            OrderAction::Checkpoint | OrderAction::PrepareSource => OrderReply::Done,
-            OrderAction::Retire { .. } => {
+            OrderAction::Checkpoint | OrderAction::PrepareSource | OrderAction::CheckTransactions { .. } => {
+                OrderReply::Done
+            }
+            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
                 let at = fake.position;
                 fake.role = InstanceRole::Standby;
                 fake.gate = GateReport::Closed;

@@ -64,7 +64,7 @@ async fn a_copy_streams_and_ends_where_the_primary_does() {
     let standby = world.instance(2);
     let before = standby.start().await;
     assert!(matches!(before, Err(InstanceError::Incomplete)), "{before:?}");
-    timed("seed", standby.seed(&primary.paths().sockets)).await.unwrap();
+    timed("seed", standby.seed(&primary.paths().sockets, Default::default())).await.unwrap();
     assert!(standby.is_complete());
     primary.ensure_slots(&["r2".to_owned()].into()).await.unwrap();
     let relay = Relay::open(&standby, &primary);
@@ -153,12 +153,13 @@ async fn a_copy_is_given_up_and_made_again() {
     let relay = Relay::open(&standby, &primary);
     relay.budget.store(3000, Ordering::SeqCst);
     let tunnel = standby.paths().tunnel.clone();
-    let given_up = tokio::time::timeout(Duration::from_millis(300), standby.seed(&tunnel)).await;
+    let given_up =
+        tokio::time::timeout(Duration::from_millis(300), standby.seed(&tunnel, Default::default())).await;
     assert!(!matches!(given_up, Ok(Ok(()))));
     assert!(!standby.is_complete());
     relay.cut();
     let _relay = Relay::open(&standby, &primary);
-    standby.seed(&tunnel).await.unwrap();
+    standby.seed(&tunnel, Default::default()).await.unwrap();
     primary.ensure_slots(&["r2".to_owned()].into()).await.unwrap();
     standby.start().await.unwrap();
     caught_up(&standby, &primary).await;

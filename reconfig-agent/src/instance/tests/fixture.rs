@@ -86,7 +86,7 @@ impl World {
     /// A standby that streams from `primary` through a relay.
     pub async fn standby(&self, id: u64, primary: &Instance) -> (Instance, Relay) {
         let standby = self.instance(id);
-        standby.seed(&primary.paths().sockets).await.unwrap();
+        standby.seed(&primary.paths().sockets, Default::default()).await.unwrap();
         primary.ensure_slots(&self.slots()).await.unwrap();
         let relay = Relay::open(&standby, primary);
         standby.start().await.unwrap();

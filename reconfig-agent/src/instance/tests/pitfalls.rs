@@ -79,7 +79,7 @@ async fn a_standby_that_lost_its_stream_is_back_at_once() {
 async fn a_dead_slot_does_not_fill_the_disk() {
     let mut world = World::new();
     world.limits = InstanceLimits {
-        max_slot_wal_keep_size_mib: 32,
+        max_slot_wal_keep_size_mib: Some(32),
         wal_keep_size_mib: 0,
         max_wal_size_mib: 64,
         ..world.limits.clone()

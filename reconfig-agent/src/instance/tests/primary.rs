@@ -125,26 +125,24 @@ async fn of_very_many_terms_the_latest_are_kept() {
     assert_eq!(rows.first().unwrap().0, Epoch::new(0, 2000 - (MAX_TERMS as u64 - 2), 0));
 }
 
-/// A missing slot delays standbys after a promotion. A slot that reserves WAL on a standby fills its disk.
+/// A former primary needs the WAL from the last checkpoint that it shares with its successor, and no more.
 #[tokio::test(flavor = "multi_thread")]
-async fn slots_are_there_before_a_promotion_and_hold_nothing() {
+async fn a_standbys_slots_trail_its_last_restartpoint() {
     let world = World::new();
     let primary = world.primary(1).await;
-    let (standby, relay) = world.standby(2, &primary).await;
-    let names = ["r1".to_owned(), "r3".to_owned()].into();
-    standby.ensure_slots(&names).await.unwrap();
-    let slots =
-        "SELECT coalesce(string_agg(slot_name || (restart_lsn IS NOT NULL), ',' ORDER BY slot_name), '')
-        FROM pg_replication_slots WHERE slot_type = 'physical'";
+    let (standby, _relay) = world.standby(2, &primary).await;
+    standby.ensure_slots(&["r1".to_owned(), "r3".to_owned()].into()).await.unwrap();
+    let slots = "SELECT string_agg(slot_name || (restart_lsn = redo_lsn), ',' ORDER BY slot_name)
+        FROM pg_replication_slots, pg_control_checkpoint()";
     let admin = connect(&standby, "postgres").await;
-    assert_eq!(value(&admin, slots).await, "r1false,r3false");
-    // The former primary's own, from when it was one.
-    relay.cut();
-    primary.ensure_slots(&["r2".to_owned(), "r3".to_owned()].into()).await.unwrap();
-    stop(&primary).await;
-    primary.start().await.unwrap();
-    let admin = connect(&primary, "postgres").await;
-    assert_eq!(value(&admin, slots).await, "r2true,r3true");
-    primary.ensure_slots(&["r2".to_owned(), "r3".to_owned()].into()).await.unwrap();
-    assert_eq!(value(&admin, slots).await, "r2false,r3false");
+    assert_eq!(value(&admin, slots).await, "r1true,r3true");
+    connect(&primary, "app").await.batch_execute("CREATE TABLE t ()").await.unwrap();
+    primary.checkpoint().await.unwrap();
+    caught_up(&standby, &primary).await;
+    standby.checkpoint().await.unwrap();
+    let first = [quorate_model::ReplicaId(1)];
+    standby.advance_slots(&first, quorate_model::Lsn(1)).await.unwrap();
+    assert_eq!(value(&admin, slots).await, "r1false,r3false", "no other replica has the checkpoint");
+    standby.advance_slots(&first, quorate_model::Lsn(u64::MAX)).await.unwrap();
+    assert_eq!(value(&admin, slots).await, "r1true,r3false");
 }

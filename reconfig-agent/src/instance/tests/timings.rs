@@ -33,8 +33,8 @@ async fn steps() {
     let app = connect(&primary, "app").await;
     app.batch_execute("CREATE TABLE t (n int)").await.unwrap();
     let second = world.instance(2);
-    times.take("seed", second.seed(&primary.paths().sockets)).await.unwrap();
-    times.take("seed", second.seed(&primary.paths().sockets)).await.unwrap();
+    times.take("seed", second.seed(&primary.paths().sockets, Default::default())).await.unwrap();
+    times.take("seed", second.seed(&primary.paths().sockets, Default::default())).await.unwrap();
     let (third, mut relay) = world.standby(3, &primary).await;
     for round in 0..ROUNDS {
         app.batch_execute("INSERT INTO t SELECT generate_series(1, 5000)").await.unwrap();

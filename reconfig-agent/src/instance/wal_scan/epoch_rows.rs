@@ -31,6 +31,12 @@ const TUPLE_HEADER_BYTES: usize = 24;
 /// `true` with its padding, three `int8` and a `uuid`.
 const ROW_BYTES: usize = 48;
 
+/// Whether the record may write a version of the epoch row.
+pub fn may_update(record: &WalRecord<'_>) -> bool {
+    let is_ours = |block: &BlockChange<'_>| block.database == DATABASE_OID && block.file >= FIRST_USER_FILE;
+    record.is_heap_update() && record.decode().is_none_or(|(blocks, _)| blocks.iter().any(is_ours))
+}
+
 struct RowVersion {
     xid: u32,
     /// The tuple's hint bits say that `xid` committed, or the tuple is frozen.
@@ -133,7 +139,13 @@ impl EpochRows {
             }
             let key = (block.file, block.number);
             if block.has_image() {
-                let page = block.page().ok_or_else(|| unexpected("a compressed page image"))?;
+                let Some(page) = block.page() else {
+                    // The epoch row is written without compression. Hint bits and pruning add no row.
+                    if record.is_new_page() || record.is_heap_update() && self.pages.contains_key(&key) {
+                        return Err(unexpected("a compressed page image"));
+                    }
+                    continue;
+                };
                 self.pages.remove(&key);
                 self.pages.extend(HeapPage::parse(&page).map(|page| (key, page)));
             } else if index == 0

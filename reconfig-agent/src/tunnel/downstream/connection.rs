@@ -56,8 +56,19 @@ pub(super) async fn serve_standby(shared: Arc<DownstreamState>, mut connection: 
         Ok(Err(error)) => return tracing::debug!(%database, %replica, %error, "no startup packet"),
         Err(_) => return tracing::debug!(%database, %replica, "no startup packet in time"),
     };
-    let Some((guard, peer)) = wait_for_primary(&shared, &mut connection, purpose).await else { return };
-    let route = &guard.route;
+    let _counted = (purpose == TunnelPurpose::Stream).then(|| shared.count_walreceiver());
+    if let Some((guard, peer)) = wait_for_primary(&shared, &mut connection, purpose).await {
+        relay(&shared, guard, connection, peer).await;
+    }
+}
+
+pub(super) async fn relay(
+    shared: &DownstreamState,
+    guard: DownstreamGuard,
+    connection: UnixStream,
+    peer: PeerStream,
+) {
+    let (database, replica, route, purpose) = (shared.database, shared.replica, &guard.route, guard.purpose);
     let connection = match LocalStream::try_from(connection) {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%database, %replica, %error, "a tunnel cannot be watched"),
@@ -127,14 +138,32 @@ async fn wait_for_primary(
         let Some(guard) = shared.register(route, purpose) else { continue };
         tokio::select! {
             biased;
-            () = guard.stream.was_cut() => {}
-            () = gone(connection) => return None,
+            // A cut spares a copy, which could not connect in the former term.
+            _ = routes.changed() => {}
             () = sleep_until(deadline) => break "the primary cannot be reached",
-            peer = connect_with_retries(shared, &guard) => return Some((guard, peer)),
+            peer = connect(shared, &guard, connection) => {
+                if let Some(peer) = peer {
+                    return Some((guard, peer));
+                }
+            }
         }
     };
     let _ = timeout(STARTUP_LIMIT, connection.write_all(&startup::fatal("57P03", too_long))).await;
     None
+}
+
+/// `None` if the stream is cut or the standby disconnects first.
+pub(super) async fn connect(
+    shared: &DownstreamState,
+    guard: &DownstreamGuard,
+    connection: &UnixStream,
+) -> Option<PeerStream> {
+    tokio::select! {
+        biased;
+        () = guard.stream.was_cut() => None,
+        () = gone(connection) => None,
+        peer = connect_with_retries(shared, guard) => Some(peer),
+    }
 }
 
 /// Retries until the primary accepts. The caller sets the time limit.

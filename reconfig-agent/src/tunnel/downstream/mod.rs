@@ -1,6 +1,9 @@
 //! The standby's end: a socket at a fixed path that acts as the primary, wherever that runs.
 
 mod connection;
+mod source;
+
+pub use source::WalSource;
 
 use super::handshake::{TunnelHandshake, TunnelPurpose};
 use super::relay::ReplicationRelay;
@@ -92,9 +95,17 @@ pub(super) struct DownstreamState {
     pub status: Arc<StandbyStatus>,
     /// Changed only under `streams`' lock.
     route: watch::Sender<Option<RouteState>>,
-    /// Streams of the current route, by number.
-    streams: Mutex<BTreeMap<u64, Arc<RevocableDownstream>>>,
+    /// By number.
+    streams: Mutex<BTreeMap<u64, OpenStream>>,
     serial: AtomicU64,
+    /// Connections of walreceivers, held or open.
+    walreceivers: watch::Sender<u32>,
+}
+
+struct OpenStream {
+    primary: ReplicaId,
+    purpose: TunnelPurpose,
+    stream: Arc<RevocableDownstream>,
 }
 
 impl Downstream {
@@ -119,6 +130,7 @@ impl Downstream {
             route: watch::Sender::new(None),
             streams: Mutex::default(),
             serial: AtomicU64::new(0),
+            walreceivers: watch::Sender::new(0),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let accepting = accept(shared.clone(), listener, owner, tasks.clone());
@@ -131,7 +143,7 @@ impl Downstream {
     }
 
     /// Routes new and held connections to the primary of `route`. Cuts the existing streams if the route
-    /// changes.
+    /// changes, except copies from the same primary.
     pub fn attach(&self, route: Route) {
         self.set_route(route, false);
     }
@@ -153,7 +165,8 @@ impl Downstream {
         }
         let (database, replica, route) = (self.shared.database, self.shared.replica, &lane.route);
         tracing::info!(%database, %replica, node = %route.node, primary = %route.primary, epoch = %route.epoch, rewind, "tunnel attaches");
-        self.shared.change_route(Some(lane));
+        let goes_on = |open: &OpenStream| open.primary == lane.route.primary && lane.serves(open.purpose);
+        self.shared.change_route_if(|former| former != Some(&lane), Some(lane.clone()), goes_on);
     }
 
     /// After this returns no byte passes in either direction, whatever PostgreSQL does. New connections are
@@ -162,13 +175,14 @@ impl Downstream {
     /// The walreceiver may flush WAL that it already has until it exits (see [`DownstreamStatus::held`]), but
     /// cannot acknowledge it.
     pub async fn cut(&self) {
-        await_finished(self.shared.change_route(None)).await;
+        await_finished(self.shared.cut_all()).await;
     }
 
-    /// Like [`Downstream::cut`], if the route's term is older than that of `epoch`.
+    /// Like [`Downstream::cut`], if the route's term is older than that of `epoch`. Spares copies.
     pub async fn cut_older(&self, epoch: Epoch) {
         let is_older = |lane: &RouteState| lane.route.epoch < epoch.term();
-        await_finished(self.shared.change_route_if(|route| route.is_some_and(is_older), None)).await;
+        await_finished(self.shared.change_route_if(|route| route.is_some_and(is_older), None, |_| true))
+            .await;
     }
 
     pub fn status(&self) -> DownstreamStatus {
@@ -188,6 +202,10 @@ impl Downstream {
         self.shared.status.clone()
     }
 
+    pub fn wal_source(&self) -> WalSource {
+        WalSource(self.shared.clone())
+    }
+
     /// The term while the standby streams, and otherwise `None`.
     pub fn watch(&self) -> watch::Receiver<Option<Epoch>> {
         self.shared.status.watch()
@@ -203,7 +221,7 @@ impl Downstream {
     fn close(&self) {
         if !self.stop.is_cancelled() {
             self.stop.cancel();
-            self.shared.change_route(None);
+            self.shared.cut_all();
             let _ = fs::remove_file(&self.socket);
         }
     }
@@ -216,30 +234,36 @@ impl Drop for Downstream {
 }
 
 impl DownstreamState {
-    /// Cuts and returns the streams of the previous route, unless the route is unchanged.
-    fn change_route(&self, route: Option<RouteState>) -> Vec<Arc<RevocableDownstream>> {
-        self.change_route_if(|_| true, route)
+    fn cut_all(&self) -> Vec<Arc<RevocableDownstream>> {
+        self.change_route_if(|_| true, None, |_| false)
     }
 
-    /// Like [`Self::change_route`], if the current route matches the predicate.
+    /// If the current route matches, changes it, and cuts and returns its streams. Only a copy can be spared.
     fn change_route_if(
         &self,
         matches: impl FnOnce(Option<&RouteState>) -> bool,
         route: Option<RouteState>,
+        is_spared: impl Fn(&OpenStream) -> bool,
     ) -> Vec<Arc<RevocableDownstream>> {
-        let mut streams = self.streams.lock();
-        let changes = {
-            let former = self.route.borrow();
-            *former != route && matches(former.as_ref())
-        };
-        if !changes {
+        let mut open = self.streams.lock();
+        let former = self.route.borrow().clone();
+        if !matches(former.as_ref()) {
             return Vec::new();
         }
         // Cut under the lock, so that a concurrent cut cannot return while these streams are open.
-        let streams: Vec<_> =
-            std::mem::take(&mut *streams).into_values().inspect(|stream| stream.cut()).collect();
-        self.status.rerouted();
-        self.route.send_replace(route);
+        let mut streams = Vec::new();
+        open.retain(|_, open| {
+            let stays = open.purpose != TunnelPurpose::Stream && is_spared(open);
+            if !stays {
+                open.stream.cut();
+                streams.push(open.stream.clone());
+            }
+            stays
+        });
+        if former != route {
+            self.status.rerouted();
+            self.route.send_replace(route);
+        }
         if !streams.is_empty() {
             let (database, replica) = (self.database, self.replica);
             tracing::info!(%database, %replica, streams = streams.len(), "tunnel cut");
@@ -261,7 +285,7 @@ impl DownstreamState {
         }
         let number = self.serial.fetch_add(1, Ordering::Relaxed);
         let revocable = Arc::new(RevocableDownstream::default());
-        streams.insert(number, revocable.clone());
+        streams.insert(number, OpenStream { primary: route.primary, purpose, stream: revocable.clone() });
         Some(DownstreamGuard { shared: self.clone(), route, purpose, number, stream: revocable })
     }
 }

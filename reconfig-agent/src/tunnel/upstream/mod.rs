@@ -71,6 +71,7 @@ impl Voting {
 
 struct Stream {
     replica: ReplicaId,
+    primary: ReplicaId,
     purpose: TunnelPurpose,
     stream: Arc<RevocableUpstream>,
 }
@@ -97,7 +98,7 @@ impl Upstreams {
     }
 
     /// Admits these replicas to the instance in `socket_dir` for this term, replacing the previous admission.
-    /// Streams of other terms and replicas are closed before it returns.
+    /// Streams of other terms and replicas are closed before it returns, except copies from the same primary.
     pub fn admit(
         &self,
         database: DatabaseId,
@@ -113,7 +114,8 @@ impl Upstreams {
             return;
         }
         let goes_on = served.admission.as_ref().is_some_and(|former| former.same_term(&admission));
-        served.cut(database, |s| !goes_on || !admission.allowed.contains(&s.replica));
+        let is_own_copy = |s: &Stream| s.purpose != TunnelPurpose::Stream && s.primary == primary;
+        served.cut(database, |s| !(goes_on || is_own_copy(s)) || !admission.allowed.contains(&s.replica));
         served.forget_standbys(|replica| !goes_on || !admission.allowed.contains(&replica));
         served.rewinders.retain(|replica| goes_on && admission.allowed.contains(replica));
         if !goes_on {
@@ -132,10 +134,8 @@ impl Upstreams {
         let Some(served) = served.get_mut(&database) else { return };
         let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_term(epoch)) else { return };
         let rewinders: BTreeSet<ReplicaId> = rewinders.intersection(&admission.allowed).copied().collect();
-        if rewinders != served.rewinders {
-            served.cut(database, |s| s.purpose == TunnelPurpose::Rewind && !rewinders.contains(&s.replica));
-            served.rewinders = rewinders;
-        }
+        served.cut(database, |s| s.purpose == TunnelPurpose::Rewind && !rewinders.contains(&s.replica));
+        served.rewinders = rewinders;
     }
 
     /// Sets the voters, of which a commit needs `k`. Other replicas get only WAL that `k` voters have
@@ -154,14 +154,23 @@ impl Upstreams {
         }
     }
 
-    /// The fence: when it returns, no byte passes, and nothing is admitted until the next [`Upstreams::admit`].
+    /// When it returns, no byte passes, and nothing is admitted until the next [`Upstreams::admit`].
     pub async fn cut_all(&self, database: DatabaseId) {
+        self.close(database, |_| true).await;
+    }
+
+    /// Like [`Upstreams::cut_all`], but base backups and rewinds go on.
+    pub async fn fence(&self, database: DatabaseId) {
+        self.close(database, |s| s.purpose == TunnelPurpose::Stream).await;
+    }
+
+    async fn close(&self, database: DatabaseId, which: fn(&Stream) -> bool) {
         let closed = {
             let mut served = self.served.lock();
             let Some(served) = served.get_mut(&database) else { return };
             served.admission = None;
             served.rewinders.clear();
-            served.cut(database, |_| true)
+            served.cut(database, which)
         };
         await_finished(closed).await;
     }
@@ -247,7 +256,12 @@ impl Upstreams {
             return Err(TunnelError::TooMany);
         }
         let revocable = Arc::new(RevocableUpstream::default());
-        let stream = Stream { replica: hello.replica, purpose: hello.purpose, stream: revocable.clone() };
+        let stream = Stream {
+            replica: hello.replica,
+            primary: hello.primary,
+            purpose: hello.purpose,
+            stream: revocable.clone(),
+        };
         served.serial += 1;
         served.streams.insert(served.serial, stream);
         Ok(UpstreamGuard {

@@ -54,8 +54,9 @@ impl Objective {
         self
     }
 
+    /// Whether it has nothing to enforce. `memory` only sizes the instance.
     pub fn is_empty(&self) -> bool {
-        *self == Objective::default()
+        Term::ALL.into_iter().all(|term| term == Term::Memory || self.get(term).is_none())
     }
 
     /// Applies the stored values on top of these.

@@ -18,10 +18,11 @@ pub enum Term {
     TransactionAge,
     TransactionLog,
     TransactionLocks,
+    Memory,
 }
 
 impl Term {
-    pub const ALL: [Term; 13] = [
+    pub const ALL: [Term; 14] = [
         Term::Cpu,
         Term::CpuMax,
         Term::SessionMemory,
@@ -35,11 +36,12 @@ impl Term {
         Term::TransactionAge,
         Term::TransactionLog,
         Term::TransactionLocks,
+        Term::Memory,
     ];
 
     pub const fn setting(self) -> &'static Setting {
         use crate::settings::*;
-        const ROWS: [Setting; 13] = [
+        const ROWS: [Setting; 14] = [
             CPU,
             CPU_MAX,
             SESSION_MEMORY,
@@ -53,6 +55,7 @@ impl Term {
             TRANSACTION_AGE,
             TRANSACTION_LOG,
             TRANSACTION_LOCKS,
+            MEMORY,
         ];
         &ROWS[self as usize]
     }

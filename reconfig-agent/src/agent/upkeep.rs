@@ -1,0 +1,72 @@
+//! What a replica's instance needs every second or two: its parameters, its slots and the room for its WAL.
+
+use super::Agent;
+use super::host::HostError;
+use super::replica::LocalReplica;
+use crate::instance::Instance;
+use quorate_model::{Database, Lsn, ReplicaState, RunState};
+
+const PRIMARY_CHECK_ROUNDS: u64 = 2;
+/// Slots and the disk are looked at after this much WAL, or after this many rounds.
+const WAL_CHECK_BYTES: u64 = 4 << 20;
+const WAL_CHECK_ROUNDS: u64 = 60;
+
+#[derive(Default)]
+pub(super) struct UpkeepRounds {
+    round: u64,
+    wal_checked_at: Lsn,
+}
+
+impl Agent {
+    pub(super) async fn keep_up(
+        &self,
+        replica: &LocalReplica,
+        instance: &Instance,
+        rounds: &mut UpkeepRounds,
+    ) -> Result<(), HostError> {
+        let map = self.map();
+        let Some(database) = map.databases.get(&replica.database) else { return Ok(()) };
+        rounds.round += 1;
+        instance.request_parameters(map.parameters(database));
+        let reloaded = instance.reload_settings().await;
+        let (leads, flushed) = {
+            let state = replica.state();
+            (state.leading.is_some(), state.position().filter(|_| state.run == RunState::Running))
+        };
+        let Some(flushed) = flushed.map(|position| position.lsn) else { return Ok(reloaded?) };
+        if leads && rounds.round.is_multiple_of(PRIMARY_CHECK_ROUNDS) {
+            let check = instance.check_primary().await?;
+            let mut state = replica.state();
+            state.lagging = check.lagging;
+            // The reconciler arranges them again.
+            state.slots.take_if(|_| check.has_lost_slot);
+        }
+        if flushed.since(rounds.wal_checked_at) >= WAL_CHECK_BYTES
+            || rounds.round.is_multiple_of(WAL_CHECK_ROUNDS)
+        {
+            rounds.wal_checked_at = flushed;
+            instance.measure_wal_budget().await?;
+            self.release_wal(replica, instance, database, leads).await?;
+        }
+        Ok(reloaded?)
+    }
+
+    /// A standby keeps the WAL for an absent replica, which would need it after a failover.
+    async fn release_wal(
+        &self,
+        replica: &LocalReplica,
+        instance: &Instance,
+        database: &Database,
+        leads: bool,
+    ) -> Result<(), HostError> {
+        let tunnel = replica.downstream.status();
+        if leads {
+            instance.advance_slots(&[replica.id], self.acknowledged(database.id).unwrap_or_default()).await?;
+        } else if tunnel.streaming.is_some() {
+            let present = database.replicas.iter().filter(|(_, other)| other.state == ReplicaState::Up);
+            let slots = Vec::from_iter(present.map(|(id, _)| *id).chain([replica.id]));
+            instance.advance_slots(&slots, tunnel.upstream_end).await?;
+        }
+        Ok(())
+    }
+}

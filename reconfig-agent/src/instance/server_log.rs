@@ -1,0 +1,129 @@
+//! Carries a postmaster's output through [`super::log_filter`] into its log file.
+//!
+//! PostgreSQL writes each message with one call, and a packet socket keeps it whole. In a pipe, a long message could be
+//! cut by another, and a tenant's text could then begin a line.
+
+use super::error::InstanceError;
+use super::files::blocking;
+use super::{Inner, log_filter, process};
+use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::Interest;
+use tokio::net::UnixDatagram;
+use tokio::process::Command;
+
+/// The kernel refuses a longer message, and without `CAP_NET_ADMIN` one above `net.core.wmem_max`.
+const MESSAGE_LIMIT_BYTES: usize = 1 << 20;
+/// Of one pass, so that a flood does not keep a thread.
+const PASS_LIMIT_MESSAGES: usize = 4096;
+
+/// Whether the operator has asked for the tenant's errors.
+#[derive(Default)]
+pub struct LogRules {
+    pub by_parameter: AtomicBool,
+    /// By `ALTER DATABASE` or `ALTER ROLE` in a superuser session.
+    pub inside_database: AtomicBool,
+}
+
+pub struct ServerLog {
+    socket: UnixDatagram,
+    /// Its lock keeps the messages in order.
+    file: parking_lot::Mutex<File>,
+    rules: Arc<LogRules>,
+    /// The file's length before this postmaster.
+    pub from: u64,
+}
+
+#[derive(PartialEq, Eq)]
+enum PassEnd {
+    Empty,
+    More,
+    Closed,
+}
+
+impl ServerLog {
+    /// Takes the command's output, until the last process that has it ends.
+    pub(super) fn attach(inner: &Inner, command: &mut Command) -> Result<Arc<ServerLog>, InstanceError> {
+        let file = process::open_log(&inner.paths.log)?;
+        let connect = || {
+            let (ours, theirs) = rustix::net::socketpair(
+                AddressFamily::UNIX,
+                SocketType::SEQPACKET,
+                SocketFlags::CLOEXEC,
+                None,
+            )?;
+            // The kernel doubles the value.
+            rustix::net::sockopt::set_socket_send_buffer_size_force(&theirs, MESSAGE_LIMIT_BYTES / 2)
+                .or_else(|_| {
+                    rustix::net::sockopt::set_socket_send_buffer_size(&theirs, MESSAGE_LIMIT_BYTES / 2)
+                })?;
+            command.stdout(theirs.try_clone()?).stderr(theirs);
+            rustix::io::ioctl_fionbio(&ours, true)?;
+            Ok::<_, io::Error>((UnixDatagram::from_std(ours.into())?, file.metadata()?.len()))
+        };
+        let (socket, from) = { connect }().map_err(InstanceError::file("opening", &inner.paths.log))?;
+        let log = Arc::new(ServerLog { socket, file: file.into(), rules: inner.log_rules.clone(), from });
+        tokio::spawn(log.clone().run());
+        Ok(log)
+    }
+
+    async fn run(self: Arc<Self>) {
+        while self.socket.readable().await.is_ok() {
+            // Readiness is cleared before the pass, so that a message that arrives after it wakes the task again.
+            let _ = self.socket.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+            loop {
+                match self.pass().await {
+                    PassEnd::Empty => break,
+                    PassEnd::More => {}
+                    PassEnd::Closed => return,
+                }
+            }
+        }
+    }
+
+    /// Returns when what was written before the call is in the file.
+    pub async fn flush(self: &Arc<Self>) {
+        self.pass().await;
+    }
+
+    async fn pass(self: &Arc<Self>) -> PassEnd {
+        let log = self.clone();
+        blocking("writing the log", move || Ok(log.copy_messages())).await.unwrap_or(PassEnd::Closed)
+    }
+
+    fn copy_messages(&self) -> PassEnd {
+        let (mut file, mut kept) = (self.file.lock(), String::new());
+        let mut message = Vec::with_capacity(MESSAGE_LIMIT_BYTES);
+        let LogRules { by_parameter, inside_database } = &*self.rules;
+        for _ in 0..PASS_LIMIT_MESSAGES {
+            message.clear();
+            match rustix::net::recv(
+                &self.socket,
+                rustix::buffer::spare_capacity(&mut message),
+                RecvFlags::DONTWAIT,
+            ) {
+                Err(rustix::io::Errno::AGAIN) => return PassEnd::Empty,
+                // An empty message looks like the end, and a process that wrote to a closed socket would get a signal.
+                Ok((0, _)) if self.has_no_writers() => return PassEnd::Closed,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(_) => return PassEnd::Closed,
+            }
+            kept.clear();
+            let keeps_errors =
+                by_parameter.load(Ordering::Relaxed) || inside_database.load(Ordering::Relaxed);
+            log_filter::filter(&String::from_utf8_lossy(&message), keeps_errors, &mut kept);
+            // A full disk loses the message, as it would without the filter.
+            let _ = file.write_all(kept.as_bytes());
+        }
+        PassEnd::More
+    }
+
+    fn has_no_writers(&self) -> bool {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+        let mut socket = [PollFd::new(&self.socket, PollFlags::empty())];
+        poll(&mut socket, Some(&Timespec::default())).is_ok() && socket[0].revents().contains(PollFlags::HUP)
+    }
+}

@@ -1,0 +1,95 @@
+//! The replication slots of a database's replicas.
+//!
+//! Every instance has one for each replica, itself included. Those that nobody streams from trail the last checkpoint that
+//! another replica has too. After a failover, pg_rewind needs the former primary's WAL from there on, and the rewound
+//! replica needs the new primary's.
+
+use super::error::InstanceError;
+use super::session::within;
+use super::{Inner, Instance};
+use postgres_protocol::escape::escape_literal;
+use quorate_model::{Lsn, ReplicaId};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const WHAT: &str = "arranging the slots";
+const DEADLINE: Duration = Duration::from_secs(10);
+const QUICK: Duration = Duration::from_secs(2);
+
+/// What a primary's agent has to act on.
+pub struct PrimaryCheck {
+    /// [`Instance::ensure_slots`] has a slot to recreate. PostgreSQL 18 refuses to stream from a lost one.
+    pub has_lost_slot: bool,
+    /// Standbys whose replay is seconds behind.
+    pub lagging: BTreeSet<ReplicaId>,
+}
+
+impl Instance {
+    /// Creates missing or lost slots and drops those of replicas not in `names`. Returns false if the caller must retry,
+    /// for example because a walsender still uses an unwanted slot.
+    pub async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
+        if self.inner.without_sql.is_active() {
+            return Ok(false);
+        }
+        within(WHAT, DEADLINE, self.inner.ensure_slots(names)).await
+    }
+
+    /// Lets go of the WAL before the last checkpoint, if that is before `shared`.
+    pub async fn advance_slots(&self, of: &[ReplicaId], shared: Lsn) -> Result<(), InstanceError> {
+        if self.inner.without_sql.is_active() {
+            return Ok(());
+        }
+        let names = Vec::from_iter(of.iter().map(|replica| replica.standby_name())).join(",");
+        let advance = format!(
+            "SELECT pg_replication_slot_advance(slot_name, redo_lsn) FROM pg_replication_slots, pg_control_checkpoint() \
+             WHERE slot_name = ANY ('{{{names}}}') AND NOT active AND restart_lsn < redo_lsn AND checkpoint_lsn < '{shared}'"
+        );
+        self.inner.sessions.rows(WHAT, &advance, DEADLINE).await.map(drop)
+    }
+
+    pub async fn check_primary(&self) -> Result<PrimaryCheck, InstanceError> {
+        const ROW: &str = "SELECT EXISTS (SELECT FROM pg_replication_slots \
+                WHERE wal_status = 'lost' AND slot_type = 'physical' AND NOT temporary), \
+            (SELECT string_agg(application_name, ',') FROM pg_stat_replication \
+                WHERE flush_lsn > coalesce(replay_lsn, '0/0') AND (replay_lsn IS NULL OR replay_lag > '2 s')), \
+            EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE starts_with(setting, 'log_min_messages='))";
+        let row = self.inner.sessions.repeated_row("checking the primary", ROW, QUICK).await?;
+        self.inner.log_rules.inside_database.store(row.is_true(2)?, Ordering::Relaxed);
+        let lagging =
+            row.text(1).unwrap_or_default().split(',').filter_map(ReplicaId::from_standby_name).collect();
+        Ok(PrimaryCheck { has_lost_slot: row.is_true(0)?, lagging })
+    }
+}
+
+impl Inner {
+    async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
+        const SLOTS: &str = "SELECT slot_name, active, restart_lsn IS NULL OR wal_status = 'lost' \
+            FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
+        let found = self.sessions.rows(WHAT, SLOTS, DEADLINE).await?;
+        let mut present = BTreeSet::new();
+        let mut statements = Vec::new();
+        let mut all_gone = true;
+        for row in &found {
+            let name = row.text(0).unwrap_or_default();
+            let ours = ReplicaId::from_standby_name(name).is_some();
+            let (in_use, holds_nothing) = (row.is_true(1)?, row.is_true(2)?);
+            let is_spare = ours && (!names.contains(name) || holds_nothing);
+            all_gone &= !(is_spare && in_use);
+            if is_spare && !in_use {
+                let name = escape_literal(name);
+                statements.push(format!("SELECT pg_drop_replication_slot({name})"));
+            } else {
+                present.insert(name.to_owned());
+            }
+        }
+        for name in names.difference(&present) {
+            let name = escape_literal(name);
+            statements.push(format!("SELECT pg_create_physical_replication_slot({name}, true)"));
+        }
+        for statement in statements {
+            self.sessions.rows(WHAT, &statement, DEADLINE).await?;
+        }
+        Ok(all_gone)
+    }
+}

@@ -1,0 +1,157 @@
+//! The standby's side of PostgreSQL's streaming replication protocol, across timelines. Everything here blocks.
+
+use super::segment_writer::SegmentWriter;
+use crate::instance::wal;
+use bytes::{Buf, BufMut};
+use quorate_model::{Lsn, Timeline};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+
+/// A walsender sends at most 16 pages at once. A history file has a line for each promotion.
+const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Streams from the segment of `end` on, until the connection fails.
+pub fn run(
+    connection: UnixStream,
+    slot: &str,
+    mut timeline: Timeline,
+    end: Lsn,
+    writer: &mut SegmentWriter<'_>,
+) -> io::Result<()> {
+    let mut primary =
+        Walsender { input: BufReader::with_capacity(BUFFER_BYTES, connection), body: Vec::new() };
+    primary.last_row()?;
+    let current = String::from_utf8_lossy(&primary.column("IDENTIFY_SYSTEM", 1)?).parse().map(Timeline);
+    let current = current.map_err(io::Error::other)?;
+    let mut history = Vec::new();
+    // Recovery looks for timelines by counting up, so it needs those of abandoned promotions too.
+    for next in (timeline.0 + 1..=current.0).map(Timeline) {
+        if next == current || !writer.has_history(next) {
+            history = primary.column(&format!("TIMELINE_HISTORY {}", next.0), 1)?;
+            writer.write_history(next, &history)?;
+        }
+    }
+    let mut forks = wal::parse_history(&String::from_utf8_lossy(&history)).unwrap_or_default();
+    forks.retain(|(ancestor, _)| *ancestor >= timeline);
+    let continues =
+        forks.first().map_or(timeline == current, |(first, left_at)| *first == timeline && end <= *left_at);
+    if !continues {
+        return Err(io::Error::other("the primary's history does not continue this WAL"));
+    }
+    // The first message also tells the tunnel, and the primary, how far the standby is.
+    let mut from = Lsn(end.0 - writer.log.offset(end));
+    for at in 0..=forks.len() {
+        primary.stream(slot, timeline, from, writer)?;
+        let Some((_, left_at)) = forks.get(at) else { break };
+        let next = forks.get(at + 1).map_or(current, |(next, _)| *next);
+        writer.fork(timeline, next, *left_at)?;
+        (timeline, from) = (next, *left_at);
+    }
+    Err(io::Error::other("the primary has ended the stream"))
+}
+
+struct Walsender {
+    input: BufReader<UnixStream>,
+    /// Of the latest message.
+    body: Vec<u8>,
+}
+
+impl Walsender {
+    fn send(&mut self, tag: u8, body: &[u8]) -> io::Result<()> {
+        let length = (body.len() as u32 + 4).to_be_bytes();
+        self.input.get_mut().write_all(&[&[tag], &length[..], body].concat())
+    }
+
+    /// Returns the next message's tag.
+    fn receive(&mut self) -> io::Result<u8> {
+        let mut header = [0; 5];
+        self.input.read_exact(&mut header)?;
+        let length = ((&header[1..]).get_u32() as usize)
+            .checked_sub(4)
+            .filter(|length| *length <= MESSAGE_LIMIT_BYTES);
+        self.body.resize(length.ok_or(io::ErrorKind::InvalidData)?, 0);
+        self.input.read_exact(&mut self.body)?;
+        if header[0] == b'E' {
+            return Err(io::Error::other(String::from_utf8_lossy(&self.body).replace('\0', " ")));
+        }
+        Ok(header[0])
+    }
+
+    /// Reads up to the end of a command.
+    fn last_row(&mut self) -> io::Result<Vec<u8>> {
+        let mut row = Vec::new();
+        loop {
+            match self.receive()? {
+                b'D' => row.clone_from(&self.body),
+                b'Z' => return Ok(row),
+                _ => {}
+            }
+        }
+    }
+
+    fn column(&mut self, command: &str, number: usize) -> io::Result<Vec<u8>> {
+        self.send(b'Q', format!("{command}\0").as_bytes())?;
+        let row = self.last_row()?;
+        let mut rest = row.get(2..).unwrap_or_default();
+        let mut values = std::iter::from_fn(|| {
+            let length = rest.try_get_u32().ok()?;
+            rest.split_off(..length as usize)
+        });
+        values.nth(number).map(<[u8]>::to_vec).ok_or(io::ErrorKind::InvalidData.into())
+    }
+
+    /// Returns at the end of the timeline.
+    fn stream(
+        &mut self,
+        slot: &str,
+        timeline: Timeline,
+        from: Lsn,
+        writer: &mut SegmentWriter<'_>,
+    ) -> io::Result<()> {
+        let command = format!("START_REPLICATION SLOT {slot} PHYSICAL {from} TIMELINE {}\0", timeline.0);
+        self.send(b'Q', command.as_bytes())?;
+        let (mut next, mut reported) = (from, writer.flushed());
+        loop {
+            let mut must_reply = false;
+            match (self.receive()?, &self.body[..]) {
+                (b'd', [b'w', rest @ ..]) => {
+                    let (mut header, bytes) = rest.split_at_checked(24).ok_or(io::ErrorKind::InvalidData)?;
+                    if Lsn(header.get_u64()) != next {
+                        return Err(io::Error::other("the stream has a gap"));
+                    }
+                    writer.write(timeline, next, bytes)?;
+                    next = Lsn(next.0 + bytes.len() as u64);
+                }
+                (b'd', [b'k', .., 1]) => must_reply = true,
+                (b'c', _) => {
+                    self.send(b'c', &[])?;
+                    return self.last_row().map(drop);
+                }
+                (b'Z', _) => return Ok(()),
+                _ => {}
+            }
+            if !self.has_input()? {
+                writer.flush()?;
+            }
+            if must_reply || writer.flushed() != reported {
+                reported = writer.flushed();
+                self.acknowledge(reported)?;
+            }
+        }
+    }
+
+    fn has_input(&self) -> io::Result<bool> {
+        let mut socket = [PollFd::new(self.input.get_ref(), PollFlags::IN)];
+        Ok(!self.input.buffer().is_empty() || poll(&mut socket, Some(&Timespec::default()))? > 0)
+    }
+
+    /// Without a position of replay, by which the primary's node knows that this standby lags.
+    fn acknowledge(&mut self, flushed: Lsn) -> io::Result<()> {
+        let mut update = vec![b'r'];
+        [flushed.0, flushed.0, 0, 0].into_iter().for_each(|field| update.put_u64(field));
+        update.push(0);
+        self.send(b'd', &update)
+    }
+}
