@@ -136,3 +136,12 @@ fn a_gate_left_open_during_a_stop_is_found() {
 fn a_primary_that_survives_alone_gets_new_replicas() {
     assert!(passes(1, "lone-survivor"));
 }
+
+#[test]
+fn a_slow_cluster_fails_over_and_recovers_without_a_storm() {
+    for scenario in ["slow-flushes", "slow-replay", "overload"] {
+        for seed in 1..=3 {
+            assert!(passes(seed, scenario), "{scenario}, seed {seed}");
+        }
+    }
+}

@@ -31,6 +31,9 @@ enum Undo {
     Loss(Vec<Link>),
     Slow(Vec<Link>),
     Disk(NodeId),
+    Replay(NodeId),
+    /// Stops the node for this many milliseconds.
+    Pause(NodeId, u64),
     DiskFault(Vec<NodeId>),
     Hang(NodeId, Arc<SimInstance>),
 }
@@ -95,7 +98,7 @@ impl Nemesis {
             end(world, undo);
         }
         world.net.link_faults(|w| *w = Default::default());
-        world.conditions.clear_slow_disks();
+        world.conditions.clear_slowness();
         let now = world.now_ms;
         for node in &mut world.nodes {
             node.paused_until = node.paused_until.map(|until| until.min(now));
@@ -108,7 +111,7 @@ impl Nemesis {
     }
 
     fn inject(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
-        match dice.below(110) {
+        match dice.below(117) {
             0..8 => self.cut_pair(world, dice),
             8..17 => self.cut_one_way(world, dice),
             17..24 => self.isolate(world, dice),
@@ -130,7 +133,10 @@ impl Nemesis {
             100..102 => self.bad_disk(world, dice),
             102 => self.all_disks_full(world, dice),
             103..106 => self.stop_cut_off(world, dice),
-            _ => stop_gracefully(world, dice),
+            106..110 => stop_gracefully(world, dice),
+            110..114 => self.slow_replay(world, dice),
+            114..116 => self.all_disks_slow(world, dice),
+            _ => self.overload(world, dice),
         }
     }
 
@@ -232,6 +238,40 @@ impl Nemesis {
         Some("slow fsync")
     }
 
+    fn all_disks_slow(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
+        let (up_to, lasts) = (dice.between(50, 500), dice.between(1_000, 8_000));
+        trace::note(&format!("FAULT all flushes take up to {up_to} ms for {lasts} ms"));
+        for &node in world.ids() {
+            world.conditions.slow_disk(node, Some(up_to));
+            self.undo.push((world.now_ms + lasts, Undo::Disk(node)));
+        }
+        Some("slow fsync everywhere")
+    }
+
+    fn slow_replay(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
+        let &node = dice.pick(world.ids())?;
+        let lasts = dice.between(500, 8_000);
+        trace::note(&format!("FAULT replay on {node} stands still for {lasts} ms"));
+        world.conditions.slow_replay(node, true);
+        self.undo.push((world.now_ms + lasts, Undo::Replay(node)));
+        Some("slow replay")
+    }
+
+    /// Every node is starved of processor time: it runs briefly between long pauses.
+    fn overload(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
+        let lasts = dice.between(1_000, 6_000);
+        trace::note(&format!("FAULT all nodes are overloaded for {lasts} ms"));
+        for &node in world.ids() {
+            let mut at = dice.between(0, 200);
+            while at < lasts {
+                let pause = dice.between(50, 600);
+                self.undo.push((world.now_ms + at, Undo::Pause(node, pause)));
+                at += pause + dice.between(10, 100);
+            }
+        }
+        Some("overload")
+    }
+
     /// SIGSTOP of a postmaster or of all its processes. The daemon's probe detects it.
     fn hang_postmaster(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let (at, victim) = instance(world, dice)?;
@@ -263,6 +303,12 @@ fn end(world: &mut SimWorld, undo: Undo) {
             }
         }
         Undo::Disk(node) => world.conditions.slow_disk(node, None),
+        Undo::Replay(node) => world.conditions.slow_replay(node, false),
+        Undo::Pause(id, lasts) => {
+            if let Some(node) = world.nodes.iter_mut().find(|n| n.id == id && n.is_up()) {
+                node.paused_until = node.paused_until.max(Some(world.now_ms + lasts));
+            }
+        }
         Undo::DiskFault(nodes) => set_fault(world, &nodes, None),
         Undo::Hang(id, instance) => {
             if let Some(node) = world.nodes.iter().find(|n| n.id == id) {

@@ -30,6 +30,12 @@ pub enum Scenario {
     StopUnderLoad,
     /// Both voters lose their data, and no node is free.
     LoneSurvivor,
+    /// The primary is lost while every flush takes up to 400 ms.
+    SlowFlushes,
+    /// The primary is lost while one voter's replay stands still.
+    SlowReplay,
+    /// All nodes are starved of processor time for twenty seconds.
+    Overload,
 }
 
 type Played = Result<(), Interrupted>;
@@ -56,6 +62,9 @@ impl Scenario {
             Scenario::StaleElection => stale_election,
             Scenario::StopUnderLoad => stop_under_load,
             Scenario::LoneSurvivor => lone_survivor,
+            Scenario::SlowFlushes => slow_flushes,
+            Scenario::SlowReplay => slow_replay,
+            Scenario::Overload => overload,
         };
         let played = Stage::new(world).and_then(|mut stage| {
             stage.pass(300, 900)?;
@@ -165,4 +174,31 @@ fn lone_survivor(s: &mut Stage) -> Played {
         s.lose_data(voter);
     }
     s.pass(500, 1_500)
+}
+
+fn slow_flushes(s: &mut Stage) -> Played {
+    s.world.ids().iter().for_each(|node| s.world.conditions.slow_disk(*node, Some(400)));
+    s.pass(500, 1_500)?;
+    s.crash(s.primary);
+    s.until_primary_moved()
+}
+
+fn slow_replay(s: &mut Stage) -> Played {
+    s.world.conditions.slow_replay(s.voters[0], true);
+    s.pass(2_500, 4_000)?;
+    s.crash(s.primary);
+    s.until_primary_moved()
+}
+
+/// Is played to its end only if the database needs few elections, and recovers by itself.
+fn overload(s: &mut Stage) -> Played {
+    const ELECTION_LIMIT: u64 = 12;
+    let end = s.world.now_ms + 20_000;
+    while s.world.now_ms < end {
+        for node in s.world.nodes.iter_mut().filter(|node| node.paused_until.is_none()) {
+            node.paused_until = Some(s.world.now_ms + s.world.dice.between(100, 900));
+        }
+        s.pass(20, 150)?;
+    }
+    s.until(|s| s.world.all_healthy() && s.elections() <= ELECTION_LIMIT)
 }

@@ -78,6 +78,11 @@ impl Stage<'_> {
         if self.elected() == Some(self.primary) { Ok(()) } else { Err(Interrupted::Missed) }
     }
 
+    /// Since the scenario began.
+    pub fn elections(&self) -> u64 {
+        self.record().map_or(0, |record| record.epoch.primary - self.term.primary)
+    }
+
     /// The primary's node, once an election has ended.
     fn elected(&self) -> Option<NodeId> {
         self.record().filter(|r| r.phase == Phase::Stable && r.epoch.term() > self.term)?.primary_node()
