@@ -32,7 +32,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos bench-throttle bench-backup restores
+.PHONY: up down chaos bench-throttle bench-backup bench-large restores
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -165,3 +165,8 @@ bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, 
 	@scripts/setup --no-python --backups
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
 	$(CARGO_TARGET_DIR)/release/bench-backup $(if $(T),--seconds $(T),--document integration/benchmarks/backup.md) $(ARGS)
+
+bench-large: ## a report: 5 GB under writes through failures, also on slow machines, beside Patroni, to integration/benchmarks (N=20: pgbench's scale, only shown)
+	@scripts/setup --no-python --bench
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-large
+	$(CARGO_TARGET_DIR)/release/bench-large $(if $(N),--scale $(N),--document integration/benchmarks/large.md) $(ARGS)

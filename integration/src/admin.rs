@@ -182,6 +182,23 @@ impl AdminClient {
         Ok(rows.collect())
     }
 
+    /// Waits until the statement returns a row whose columns contain these texts.
+    pub async fn until_row(
+        &self,
+        order: &str,
+        texts: &[(&str, &str)],
+        limit: Duration,
+    ) -> anyhow::Result<AdminRow> {
+        let has = |row: &&AdminRow| {
+            texts.iter().all(|(column, text)| row.text(column).is_ok_and(|found| found.contains(text)))
+        };
+        wait::until(&format!("{order} has {texts:?}"), limit, async || {
+            let rows = self.rows(order).await?;
+            Ok(rows.iter().find(has).cloned().ok_or(rows))
+        })
+        .await
+    }
+
     pub async fn nodes(&self) -> anyhow::Result<Vec<NodeRow>> {
         let row = |r: &AdminRow| -> anyhow::Result<NodeRow> {
             Ok(NodeRow {

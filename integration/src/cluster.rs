@@ -7,6 +7,7 @@ use crate::links::Links;
 use crate::node::DemoJson;
 pub use crate::node::Node;
 use crate::process::{self, OsProcess};
+use crate::slow_flushes::SlowFlushes;
 use crate::{binaries, logs, ports, scratch, wait};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
@@ -30,6 +31,10 @@ pub struct ClusterOptions {
     pub nodes: u16,
     /// Connects the nodes through links that can be cut.
     pub links: bool,
+    /// Of each link, in each direction.
+    pub link_delay: Duration,
+    /// Enables [`Cluster::slow_flushes`].
+    pub slow_flushes: bool,
     /// Keys of every node's file with their values. Unlike [`Cluster::configure`], they cost no restart.
     pub settings: Vec<(&'static str, String)>,
     /// Enables [`crate::failpoints`].
@@ -53,6 +58,8 @@ impl Default for ClusterOptions {
         ClusterOptions {
             nodes: 4,
             links: false,
+            link_delay: Duration::ZERO,
+            slow_flushes: false,
             settings: Vec::new(),
             failpoints: false,
             ordinary: false,
@@ -91,6 +98,7 @@ pub struct Cluster {
     starts: u32,
     nodes: Vec<Node>,
     links: Option<Links>,
+    slow_flushes: Option<SlowFlushes>,
     disks: Option<LoopDisks>,
     pub url: String,
     pub admin_url: String,
@@ -119,6 +127,7 @@ impl Cluster {
             starts: 0,
             nodes: Vec::new(),
             links: None,
+            slow_flushes: None,
             disks: None,
             url: String::new(),
             admin_url: String::new(),
@@ -132,6 +141,9 @@ impl Cluster {
     }
 
     async fn start_first(&mut self) -> anyhow::Result<()> {
+        if self.options.slow_flushes {
+            self.slow_flushes = Some(SlowFlushes::prepare(&self.directory)?);
+        }
         if self.options.disks {
             self.disks = self.mount_disks()?;
         }
@@ -151,7 +163,7 @@ impl Cluster {
         let peers: Vec<(String, u16)> =
             (1..=self.options.nodes).map(|n| format!("n{n}")).zip(peer..).collect();
         if self.options.links {
-            self.links = Some(Links::start(&peers).await?);
+            self.links = Some(Links::start(&peers, self.options.link_delay).await?);
         }
         for (name, _) in &peers {
             let config = self.demo_dir().join(name).join("node.toml");
@@ -186,6 +198,10 @@ impl Cluster {
 
     pub fn links(&self) -> Option<&Links> {
         self.links.as_ref()
+    }
+
+    pub fn slow_flushes(&self) -> anyhow::Result<&SlowFlushes> {
+        self.slow_flushes.as_ref().context("the cluster was started without slow_flushes")
     }
 
     /// Starts the demo on this cluster's directory: the first time, and again after [`Cluster::stop_demo`].
@@ -247,6 +263,7 @@ impl Cluster {
         if self.options.failpoints {
             command.env("FAILPOINTS", "");
         }
+        command.envs(self.slow_flushes.iter().flat_map(SlowFlushes::environment));
         Ok(command)
     }
 

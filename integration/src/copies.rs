@@ -57,6 +57,13 @@ pub async fn query(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::R
     Ok(answer)
 }
 
+/// A statement that commits about this many megabytes of WAL, and changes no table.
+pub fn write_wal(megabytes: u32) -> String {
+    format!(
+        "SELECT count(pg_logical_emit_message(true, 'x', repeat('x', 4000))) FROM generate_series(1, {megabytes} * 256)"
+    )
+}
+
 /// Whether a query failed because the instance accepts no connections yet.
 pub fn refuses_sql(error: &anyhow::Error) -> bool {
     error.downcast_ref().and_then(crate::sql::sqlstate) == Some("57P03")

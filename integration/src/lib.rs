@@ -40,6 +40,7 @@ pub mod scratch;
 pub mod service;
 pub mod sessions;
 pub mod size;
+pub mod slow_flushes;
 pub mod sql;
 pub mod throttling;
 pub mod upgrade;

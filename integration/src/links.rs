@@ -1,4 +1,4 @@
-//! Network partitions between the nodes of a test.
+//! Network partitions and delay between the nodes of a test.
 //!
 //! The nodes share one address, so a packet filter could not tell them apart, and it would need root.
 //! Instead, each node reaches each other node through its own TCP and UDP relay. A cut affects one direction:
@@ -12,13 +12,17 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 const CHUNK_BYTES: usize = 64 * 1024;
+/// Enough for a delay not to limit the throughput.
+const CHUNKS_IN_FLIGHT: usize = 64;
 /// More than the ring's largest datagram.
 const DATAGRAM_BYTES: usize = 4 * 1024;
 const PORT_TRIES: u32 = 100;
@@ -30,6 +34,8 @@ pub type DirectedLink = (String, String);
 #[derive(Debug)]
 struct Switch {
     is_cut: watch::Sender<bool>,
+    /// Of connections. The ring waits far longer for its datagrams.
+    delay: Duration,
     /// Datagrams forwarded and dropped.
     passed: AtomicU64,
     lost: AtomicU64,
@@ -59,11 +65,12 @@ pub struct Links {
 
 impl Links {
     /// Relays between these nodes, given as names and peer ports.
-    pub async fn start(nodes: &[(String, u16)]) -> anyhow::Result<Links> {
+    pub async fn start(nodes: &[(String, u16)], delay: Duration) -> anyhow::Result<Links> {
         let mut links = Links { switches: BTreeMap::new(), ports: BTreeMap::new(), _relays: JoinSet::new() };
         for (from, _) in nodes {
             for (to, _) in nodes.iter().filter(|(to, _)| to != from) {
-                let switch = Switch { is_cut: watch::Sender::new(false), passed: 0.into(), lost: 0.into() };
+                let switch =
+                    Switch { is_cut: watch::Sender::new(false), delay, passed: 0.into(), lost: 0.into() };
                 links.switches.insert((from.clone(), to.clone()), Arc::new(switch));
             }
         }
@@ -175,16 +182,30 @@ async fn stream_between(near: TcpStream, target: SocketAddrV4, there: Arc<Switch
 }
 
 async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) -> std::io::Result<()> {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    loop {
-        let length = from.read(&mut buffer).await?;
-        // A cut delays the FIN too.
-        switch.wait_uncut().await;
-        if length == 0 {
-            return to.shutdown().await;
+    let (sender, mut in_flight) = mpsc::channel(if switch.delay.is_zero() { 1 } else { CHUNKS_IN_FLIGHT });
+    let read = async move {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        loop {
+            let chunk = from.read(&mut buffer).await.map(|length| buffer[..length].to_vec());
+            let is_last = !chunk.as_ref().is_ok_and(|bytes| !bytes.is_empty());
+            if sender.send((Instant::now() + switch.delay, chunk)).await.is_err() || is_last {
+                return Ok(());
+            }
         }
-        to.write_all(&buffer[..length]).await?;
-    }
+    };
+    let write = async move {
+        while let Some((due, chunk)) = in_flight.recv().await {
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+            let chunk: Vec<u8> = chunk?;
+            // A cut delays the FIN too.
+            switch.wait_uncut().await;
+            to.write_all(&chunk).await?;
+        }
+        to.shutdown().await
+    };
+    tokio::try_join!(read, write).map(drop)
 }
 
 /// Links that are cut, with their counters at the start.
@@ -220,7 +241,6 @@ impl Cut {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
     use tokio::time::timeout;
 
     const SILENCE: Duration = Duration::from_millis(200);
@@ -230,7 +250,7 @@ mod tests {
     async fn a_cut_holds_bytes_and_loses_datagrams_one_way() {
         let (server, receiver) = bind().await.unwrap();
         let at = server.local_addr().unwrap();
-        let links = Links::start(&[("a".into(), 1), ("b".into(), at.port())]).await.unwrap();
+        let links = Links::start(&[("a".into(), 1), ("b".into(), at.port())], Duration::ZERO).await.unwrap();
         let there = ("a".to_owned(), "b".to_owned());
         let port = links.ports[&there];
         let mut near = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
@@ -258,7 +278,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_without_traffic_is_an_error() {
-        let links = Links::start(&[("a".into(), 1), ("b".into(), 2)]).await.unwrap();
+        let links = Links::start(&[("a".into(), 1), ("b".into(), 2)], Duration::ZERO).await.unwrap();
         let cut = Cut::begin(&links, &links.of("a")).unwrap();
         assert!(cut.end(&links).is_err());
     }

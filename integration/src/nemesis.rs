@@ -3,6 +3,7 @@
 use crate::admin::ReplicaRow;
 use crate::cluster::Cluster;
 use crate::process::{self, OsProcess};
+use crate::{copies, wait};
 use anyhow::{Context, ensure};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -176,9 +177,30 @@ pub fn kill_as_it_starts(program: &str, directory: &Path, limit: Duration) -> an
 
 /// SIGSTOP to a replica's checkpointer.
 pub fn stop_checkpointer(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
+    stop_titled(replica, "checkpointer")
+}
+
+/// SIGSTOP to the process that replays a standby's WAL.
+pub fn stop_replay(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
+    stop_titled(replica, "postgres: startup")
+}
+
+fn stop_titled(replica: &ReplicaRow, title: &str) -> anyhow::Result<ProcessFault> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
-    let found = process::of_instance(&directory).into_iter().find(|p| p.command.contains("checkpointer"));
-    stop_one(found.with_context(|| format!("{} has no checkpointer", replica.replica))?)
+    let found = process::of_instance(&directory).into_iter().find(|p| p.command.contains(title));
+    stop_one(found.with_context(|| format!("{} has no {title}", replica.replica))?)
+}
+
+/// Changes a parameter behind the daemon's back, until the instance restarts.
+pub async fn override_parameter(replica: &ReplicaRow, name: &str, value: &str) -> anyhow::Result<()> {
+    let path = replica.data_directory.join("postgresql.auto.conf");
+    std::fs::write(&path, format!("{}{name} = '{value}'\n", std::fs::read_to_string(&path)?))?;
+    copies::execute(replica, "postgres", "SELECT pg_reload_conf()").await?;
+    wait::until(&format!("{name} is {value}"), Duration::from_secs(30), async || {
+        let found = copies::query(replica, "postgres", &format!("SHOW {name}")).await?;
+        Ok(if found == value { Ok(()) } else { Err(found) })
+    })
+    .await
 }
 
 fn stop_one(victim: OsProcess) -> anyhow::Result<ProcessFault> {

@@ -124,7 +124,11 @@ impl Patroni {
 
     /// Waits until one leads, the two others stream and count toward the quorum. Returns the leader's name.
     pub async fn wait_healthy(&self) -> anyhow::Result<String> {
-        wait::until("Patroni healthy", HEAL_LIMIT, async || {
+        self.wait_healthy_within(HEAL_LIMIT).await
+    }
+
+    pub async fn wait_healthy_within(&self, limit: Duration) -> anyhow::Result<String> {
+        wait::until("Patroni healthy", limit, async || {
             let mut seen = Vec::new();
             for node in &self.nodes {
                 let Ok((_, body)) = driver::http_get(node.rest, "/cluster").await else { continue };
@@ -182,12 +186,35 @@ impl Patroni {
         self.start_patroni(i)
     }
 
+    /// Kills a node other than `leader`, deletes its database, and starts it again.
+    pub fn lose_disk(&mut self, leader: &str) -> anyhow::Result<()> {
+        let node = self.nodes.iter().find(|node| node.name != leader).context("no other node")?;
+        let name = node.name.clone();
+        self.kill_node(&name)?;
+        std::fs::remove_dir_all(node.directory.join("data"))?;
+        self.start_node(&name)
+    }
+
+    /// How many base backups the nodes have finished.
+    pub fn full_copies(&self) -> anyhow::Result<usize> {
+        let mut copies = 0;
+        for entry in std::fs::read_dir(&self.directory)? {
+            let log = std::fs::read_to_string(entry?.path()).unwrap_or_default();
+            copies += log.matches("replica has been created using basebackup").count();
+        }
+        Ok(copies)
+    }
+
     /// `patronictl switchover` away from the leader, to whichever it chooses.
     pub async fn switch_over(&self, leader: &str) -> anyhow::Result<()> {
-        self.patronictl(&["switchover", SCOPE, "--leader", leader, "--force"]).await?;
+        self.begin_switchover(leader).await?;
         let now = self.wait_healthy().await?;
         ensure!(now != leader, "the leader stayed on {leader}");
         Ok(())
+    }
+
+    pub async fn begin_switchover(&self, leader: &str) -> anyhow::Result<()> {
+        self.patronictl(&["switchover", SCOPE, "--leader", leader, "--force"]).await
     }
 
     async fn patronictl(&self, args: &[&str]) -> anyhow::Result<()> {

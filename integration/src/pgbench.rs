@@ -8,6 +8,7 @@ use tokio::process::Command;
 /// A run may take this much longer than it was asked to.
 const GRACE: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
+const FILL_LIMIT_PER_SCALE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub struct PgbenchResult {
@@ -21,7 +22,7 @@ pub struct PgbenchResult {
 pub async fn fill(url: &str, scale: u32) -> anyhow::Result<()> {
     let mut command = command()?;
     command.args(["-i", "-q", "-s", &scale.to_string(), url]);
-    let output = driver::run(command, "", FILL_LIMIT).await?;
+    let output = driver::run(command, "", FILL_LIMIT + FILL_LIMIT_PER_SCALE * scale).await?;
     ensure!(output.success, "pgbench -i: {}", output.err);
     Ok(())
 }

@@ -8,6 +8,7 @@ mod fleet;
 mod majors;
 mod membership;
 mod objectives;
+mod parameters;
 mod protocol;
 mod statements;
 mod upgrade;

@@ -209,6 +209,19 @@ async fn a_slow_reader_blocks_only_its_own_stream() {
 }
 
 #[tokio::test]
+async fn a_stream_that_is_read_gets_a_wide_window() {
+    let scene = scene().await;
+    let (mut flood, mut got) = (scene.open("flood").await, vec![0; 2 << 20]);
+    // One read returns what has arrived, which the window bounds.
+    let widened = async {
+        while flood.read(&mut got).await.unwrap() < 512 << 10 {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    timeout(LONG, widened).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_end_is_seen_behind_the_last_bytes_and_a_drop_is_a_reset() {
     let mut scene = scene().await;
     let mut farewell = scene.open("farewell").await;
@@ -322,7 +335,7 @@ async fn a_node_that_breaks_the_protocol_loses_its_connection_and_harms_nobody()
     let (one, two, _dir) = pair().await;
     let open = |id: u8| vec![1, 0, 0, 1, 0, 0, 0, id, StreamKind::Tunnel as u8];
     let data = [&[2, 0, 0x40, 0, 0, 0, 0, 1][..], &[0; 0x4000]].concat();
-    let window = [3, 0, 0, 4, 0, 0, 0, 1, 0, 0, 0, 1].to_vec();
+    let window = [3, 0, 0, 4, 0, 0, 0, 1, 0, 0x10, 0, 0].to_vec();
     let cases: [(&str, Vec<Vec<u8>>); 5] = [
         ("no frame", vec![vec![99; 100]]),
         ("a number twice", vec![open(1), open(1)]),

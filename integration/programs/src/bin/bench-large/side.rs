@@ -1,0 +1,269 @@
+//! The clusters that are measured, and what each event does to them.
+
+use crate::Args;
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
+use quorate_integration::admin::DatabaseView;
+use quorate_integration::patroni::{Patroni, Times};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// For any one step.
+pub const LIMIT: Duration = Duration::from_secs(1_200);
+const STEADY: Duration = Duration::from_secs(30);
+const LINK_DELAY: Duration = Duration::from_millis(2);
+/// Of both systems.
+const PARAMETERS: [(&str, &str); 2] = [("shared_buffers", "512MB"), ("max_wal_size", "2GB")];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Setup {
+    Fast,
+    /// Slow flushes, and delay between the nodes.
+    Slow,
+    Patroni,
+}
+
+impl Setup {
+    pub fn name(self, args: &Args) -> String {
+        match self {
+            Setup::Fast => "Quorate".to_owned(),
+            Setup::Slow => {
+                format!("Quorate, flushes +{} ms, links +{} ms", args.flush_ms, LINK_DELAY.as_millis())
+            }
+            Setup::Patroni => "Patroni".to_owned(),
+        }
+    }
+
+    /// Patroni does not move replicas.
+    pub fn has(self, event: BenchEvent) -> bool {
+        (self, event) != (Setup::Patroni, BenchEvent::Move)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum BenchEvent {
+    Nothing,
+    Switchover,
+    Kill,
+    Reboot,
+    LostDisk,
+    Move,
+}
+
+impl BenchEvent {
+    pub fn name(self) -> &'static str {
+        match self {
+            BenchEvent::Nothing => "nothing",
+            BenchEvent::Switchover => "switchover",
+            BenchEvent::Kill => "kill -9 of the primary",
+            BenchEvent::Reboot => "reboot of the primary's machine",
+            BenchEvent::LostDisk => "a secondary loses its disk",
+            BenchEvent::Move => "a secondary is moved",
+        }
+    }
+
+    pub fn needs_copy(self) -> bool {
+        matches!(self, BenchEvent::LostDisk | BenchEvent::Move)
+    }
+}
+
+pub enum MeasuredCluster {
+    Quorate(Box<Cluster>),
+    Patroni(Patroni),
+}
+
+impl MeasuredCluster {
+    pub async fn start(setup: Setup, args: &Args) -> anyhow::Result<MeasuredCluster> {
+        eprintln!("{}: starting", setup.name(args));
+        if setup == Setup::Patroni {
+            let parameters = PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            return Patroni::start(Times::MINIMUM, &parameters).await.map(MeasuredCluster::Patroni);
+        }
+        let is_slow = setup == Setup::Slow;
+        // The product's default, which the demo shortens.
+        let settings = vec![("replace_after_s", "300".to_owned())];
+        let options = ClusterOptions {
+            settings,
+            links: is_slow,
+            link_delay: LINK_DELAY,
+            slow_flushes: is_slow,
+            ..ClusterOptions::default()
+        };
+        let cluster = Cluster::start(options).await?;
+        let (admin, values) =
+            (cluster.admin().await?, PARAMETERS.map(|(name, value)| format!("{name} = '{value}'")));
+        admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET ({})", values.join(", "))).await?;
+        admin
+            .until_row("SHOW PARAMETERS", &[("parameter", "shared_buffers"), ("state", "applied")], LIMIT)
+            .await?;
+        Ok(MeasuredCluster::Quorate(Box::new(cluster)))
+    }
+
+    /// Slows the disks, now that the data is loaded.
+    pub async fn begin(&self, args: &Args) -> anyhow::Result<()> {
+        self.wait_healthy().await?;
+        match self {
+            MeasuredCluster::Quorate(cluster) => cluster
+                .slow_flushes()
+                .map_or(Ok(()), |flushes| flushes.set(Duration::from_millis(args.flush_ms))),
+            MeasuredCluster::Patroni(_) => Ok(()),
+        }
+    }
+
+    pub async fn stop(self, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+        match self {
+            MeasuredCluster::Quorate(mut cluster) if outcome.is_err() => cluster.show_logs(),
+            MeasuredCluster::Quorate(cluster) => {
+                if let Ok(flushes) = cluster.slow_flushes() {
+                    ensure!(flushes.count()? > 0, "no flush was slow");
+                }
+                cluster.stop().await?;
+            }
+            MeasuredCluster::Patroni(cluster) if outcome.is_err() => cluster.show_logs(),
+            MeasuredCluster::Patroni(_) => {}
+        }
+        outcome
+    }
+
+    pub fn ports(&self, without: Option<&str>) -> Vec<Endpoint> {
+        match self {
+            MeasuredCluster::Quorate(cluster) => {
+                cluster.others(without.unwrap_or_default()).iter().map(|n| n.app()).collect()
+            }
+            MeasuredCluster::Patroni(cluster) => cluster.clients(),
+        }
+    }
+
+    /// Returns the primary's node.
+    pub async fn wait_healthy(&self) -> anyhow::Result<String> {
+        match self {
+            MeasuredCluster::Quorate(cluster) => Ok(healthy(cluster).await?.primary()?.node.clone()),
+            MeasuredCluster::Patroni(cluster) => cluster.wait_healthy_within(LIMIT).await,
+        }
+    }
+
+    /// A count that grows by one with each full copy.
+    pub async fn full_copies(&self) -> anyhow::Result<usize> {
+        match self {
+            // Replicas are numbered in order, and each is copied once.
+            MeasuredCluster::Quorate(cluster) => {
+                let replicas = cluster.admin().await?.replicas().await?;
+                replicas
+                    .iter()
+                    .filter_map(|r| r.replica.strip_prefix('r')?.parse().ok())
+                    .max()
+                    .context("no replica")
+            }
+            MeasuredCluster::Patroni(cluster) => cluster.full_copies(),
+        }
+    }
+
+    pub fn daemon_pids(&self) -> Vec<u32> {
+        match self {
+            MeasuredCluster::Quorate(cluster) => cluster.nodes().iter().map(|node| node.pid).collect(),
+            MeasuredCluster::Patroni(_) => Vec::new(),
+        }
+    }
+
+    pub fn daemon_kib(&self) -> u64 {
+        largest_kib(&self.daemon_pids())
+    }
+
+    /// Returns how long the three copies took to return: since the event, or since the end of the reboot.
+    pub async fn go_through(
+        &mut self,
+        event: BenchEvent,
+        primary: &str,
+        args: &Args,
+    ) -> anyhow::Result<Option<Duration>> {
+        if event == BenchEvent::Nothing {
+            sleep(STEADY).await;
+            return Ok(None);
+        }
+        let away = Duration::from_secs(if event == BenchEvent::Reboot { args.reboot } else { 0 });
+        let began = Instant::now();
+        match self {
+            MeasuredCluster::Quorate(cluster) => quorate(cluster, event, away).await?,
+            MeasuredCluster::Patroni(cluster) => patroni(cluster, event, primary, away).await?,
+        }
+        Ok(Some(began.elapsed().saturating_sub(away)))
+    }
+}
+
+async fn healthy(cluster: &Cluster) -> anyhow::Result<DatabaseView> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, LIMIT).await
+}
+
+async fn quorate(cluster: &mut Cluster, event: BenchEvent, away: Duration) -> anyhow::Result<()> {
+    let (before, admin) = (healthy(cluster).await?, cluster.admin().await?);
+    let (primary, secondary) = (before.primary()?, before.secondaries().next().context("no secondary")?);
+    match event {
+        BenchEvent::Nothing => {}
+        BenchEvent::Switchover => {
+            admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), LIMIT).await?
+        }
+        BenchEvent::Kill => drop(nemesis::kill_postmaster(primary)?),
+        BenchEvent::Reboot => {
+            nemesis::kill_node(cluster, &primary.node)?;
+            sleep(away).await;
+            cluster.start_node(&primary.node).await?;
+        }
+        BenchEvent::LostDisk => drop(nemesis::lose_disk(secondary)?),
+        BenchEvent::Move => {
+            let spare = cluster.nodes().iter().find(|n| before.replicas.iter().all(|r| r.node != n.name));
+            let (from, to) = (&secondary.node, &spare.context("no spare node")?.name);
+            admin.run_operation(&format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), LIMIT).await?;
+        }
+    }
+    wait::until("the event is noticed", LIMIT, async || {
+        let now = cluster.admin().await?.database(DEMO_DATABASE).await?.row;
+        Ok(if now.epoch == before.row.epoch { Err(now) } else { Ok(()) })
+    })
+    .await?;
+    cluster.wait_caught_up(DEMO_DATABASE, 3, LIMIT).await.map(drop)
+}
+
+async fn patroni(
+    cluster: &mut Patroni,
+    event: BenchEvent,
+    leader: &str,
+    away: Duration,
+) -> anyhow::Result<()> {
+    let copies = cluster.full_copies()?;
+    match event {
+        BenchEvent::Nothing | BenchEvent::Move => {}
+        BenchEvent::Switchover => cluster.begin_switchover(leader).await?,
+        BenchEvent::Kill => drop(cluster.kill_postmaster(leader)?),
+        BenchEvent::Reboot => {
+            cluster.kill_node(leader)?;
+            sleep(away).await;
+            cluster.start_node(leader)?;
+        }
+        BenchEvent::LostDisk => {
+            cluster.lose_disk(leader)?;
+            wait::until_true("a new copy", LIMIT, || cluster.full_copies().is_ok_and(|now| now > copies))
+                .await?;
+        }
+    }
+    // Its members report once in each loop, which takes a second.
+    sleep(Duration::from_secs(2)).await;
+    cluster.wait_healthy_within(LIMIT).await.map(drop)
+}
+
+/// Private memory, without the program's own pages.
+fn largest_kib(pids: &[u32]) -> u64 {
+    let of = |pid: &u32| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next()?.parse().ok())
+    };
+    pids.iter().filter_map(of).max().unwrap_or(0)
+}
+
+pub async fn watch_memory(pids: &[u32], peak_kib: &mut u64) -> Infallible {
+    loop {
+        *peak_kib = largest_kib(pids).max(*peak_kib);
+        sleep(Duration::from_millis(500)).await;
+    }
+}
