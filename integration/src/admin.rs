@@ -2,6 +2,7 @@
 
 use crate::node::Node;
 use crate::sql::{Endpoint, TestSession, error_text};
+use crate::wait;
 use anyhow::{Context, bail, ensure};
 use quorate_model::Lsn;
 use std::collections::BTreeMap;
