@@ -24,7 +24,8 @@ const COLUMNS: &[(&str, &str)] = &[
     ),
     (
         "SHOW REPLICAS",
-        "server, database, replica, node, role, state, epoch, flush_lsn, lag_bytes, pid, data_directory, socket, reason",
+        "server, database, replica, node, role, state, epoch, flush_lsn, lag_bytes, pid, data_directory, socket, reason, \
+         replay_lag_bytes, replay_lag_ms, progress",
     ),
     ("SHOW RING", "position, node, predecessor, successor, state, last_heartbeat_ms, reported_by"),
 ];

@@ -3,7 +3,6 @@
 //! Errors quote a tenant's data. So only those are kept that an operator must know of, and only their first part, unless
 //! the operator has asked for all. PostgreSQL can filter by severity only.
 
-use super::settings::SUPERUSER;
 use std::fmt::Write;
 
 /// In the log, it comes before the severity of all that a session's process writes.
@@ -11,7 +10,7 @@ pub const SESSION_MARK: &str = "session ";
 /// Follows the role, which can hold any character but is shorter than this.
 const END_OF_ROLE: &str = "~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~|";
 /// Deadlocks, and the classes of resources, limits, the system and corruption.
-const ALWAYS_KEPT: [&str; 5] = ["40P01", "53", "54", "58", "XX"];
+const ALWAYS_KEPT: [&str; 5] = ["40P", "53", "54", "58", "XX"];
 /// Warnings of wraparound have no code of their own before PostgreSQL 17.
 const WRAPAROUND: [&str; 3] = ["must be vacuumed", "far in the past", "multixact \"members\" limit"];
 /// Begin the messages of `log_statement` and `log_min_duration_statement`.
@@ -75,13 +74,13 @@ fn escaped(name: &str) -> String {
 
 /// Appends what is kept of one message, with all its parts. Text without the prefix, as from before the configuration
 /// is read, stays as it is.
-pub fn filter(message: &str, keeps_errors: bool, out: &mut String) {
+pub fn filter(message: &str, daemon_role: &str, keeps_errors: bool, out: &mut String) {
     let Some(prefix) = prefix_of(message) else { return out.push_str(message) };
     let separator = format!("\n{}", prefix.whole);
     let parts = Vec::from_iter(message[prefix.whole.len()..].trim_end_matches('\n').split(&separator));
     let (severity, text) = parts[0].split_once(":  ").unwrap_or_default();
     // The daemon's statements hold password verifiers.
-    let is_daemons = prefix.session.is_some_and(|(_, role)| role == SUPERUSER);
+    let is_daemons = prefix.session.is_some_and(|(_, role)| role == daemon_role);
     if is_daemons && severity == "LOG" && STATEMENTS.iter().any(|start| text.starts_with(start)) {
         return;
     }
@@ -118,6 +117,8 @@ mod tests {
     use rand::seq::IndexedRandom;
     use rand::{Rng, SeedableRng};
 
+    const SUPERUSER: &str = "quorate";
+
     fn message(sqlstate: &str, process: &str, role: Option<&str>, parts: &[&str]) -> String {
         let session =
             role.map(|role| format!("{SESSION_MARK}my app\t{role}{END_OF_ROLE}")).unwrap_or_default();
@@ -131,7 +132,7 @@ mod tests {
 
     fn kept(message: &str, keeps_errors: bool) -> String {
         let mut out = String::new();
-        filter(message, keeps_errors, &mut out);
+        filter(message, SUPERUSER, keeps_errors, &mut out);
         out
     }
 

@@ -47,6 +47,7 @@ mod promote;
 mod proof;
 mod restore;
 mod rewind;
+mod segment_size;
 mod server_log;
 mod session;
 mod settings;

@@ -17,8 +17,9 @@
 use super::error::InstanceError;
 use super::files::blocking;
 use super::growing_pause::GrowingPause;
+use super::segment_size::segments;
 use super::session::{SqlRow, SqlSession, within};
-use super::wal::{self, Segments, Tail};
+use super::wal::{self, Tail};
 use super::wal_scan::LogEnd;
 use super::{Inner, Instance, PostmasterState, identify};
 use quorate_model::{Epoch, Lsn, Position, Timeline};
@@ -235,17 +236,6 @@ fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError>
         file.read_exact_at(&mut bytes, segments.offset(at)).ok()?;
         Some(u32::from_le_bytes(bytes))
     }))
-}
-
-/// The segment size of `pg_wal`. Blocking.
-pub fn segments(pg_wal: &Path) -> Result<Segments, InstanceError> {
-    let entries = super::no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
-    let is_segment = |name: &str| name.len() == 24 && wal::timeline_of_file(name).is_some();
-    entries
-        .flatten()
-        .filter(|entry| entry.file_name().to_str().is_some_and(is_segment))
-        .find_map(|entry| Segments::of(entry.metadata().ok()?.len()))
-        .ok_or_else(|| InstanceError::Protocol { what: WHAT, detail: "pg_wal holds no segment".to_owned() })
 }
 
 /// The highest timeline that a segment or a history file bears. Blocking.

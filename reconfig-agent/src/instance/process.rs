@@ -6,16 +6,14 @@ mod startup_probe;
 
 use super::error::InstanceError;
 use super::patience::Asked;
-use super::server_log::ServerLog;
+use super::server_log::{LOG_LIMIT_BYTES, ServerLog, free_start_of_log};
 use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
 use super::{Inner, files, orphan, spawn};
 use renewal::{OutwardSigns, SessionRenewal};
 use rustix::process::{Pid, PidfdFlags, Signal};
-use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +30,6 @@ const PROBE_RETRY: Duration = Duration::from_millis(20);
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
 /// How often the probe considers a new session ([`renewal`]).
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// A server log above this size is rotated at the next start.
-const LOG_LIMIT_BYTES: u64 = 8 * 1024 * 1024;
 /// Read back from the log's end to say why the postmaster ended.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
 
@@ -355,31 +351,6 @@ async fn ends_within(inner: &Inner, postmaster: &PostmasterProcess, signal: Sign
             return false;
         }
     }
-}
-
-pub(super) fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
-    let open = || {
-        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-        // Earlier releases let every user read it.
-        let _ = log.set_permissions(PermissionsExt::from_mode(0o600));
-        let _ = std::fs::set_permissions(path.with_extension("log.1"), PermissionsExt::from_mode(0o600));
-        Ok::<_, std::io::Error>(log)
-    };
-    let log = open().map_err(InstanceError::file("opening", path))?;
-    if log.metadata().is_ok_and(|meta| meta.len() > LOG_LIMIT_BYTES) {
-        std::fs::rename(path, path.with_extension("log.1"))
-            .map_err(InstanceError::file("moving aside", path))?;
-        return open().map_err(InstanceError::file("opening", path));
-    }
-    Ok(log)
-}
-
-/// Any tenant can write to the log. A hole frees the disk, and unlike a rotation loses no line of the end and moves none.
-fn free_start_of_log(path: &Path) -> std::io::Result<()> {
-    use rustix::fs::FallocateFlags;
-    let log = OpenOptions::new().write(true).open(path)?;
-    let old_bytes = log.metadata()?.len().saturating_sub(LOG_LIMIT_BYTES);
-    Ok(rustix::fs::fallocate(&log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, old_bytes)?)
 }
 
 /// The whole lines in the last `limit` bytes that this postmaster logged. A line that is cut could begin with any text

@@ -5,10 +5,13 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::{Inner, log_filter, process};
+use super::settings::SUPERUSER;
+use super::{Inner, log_filter};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::Interest;
@@ -17,6 +20,8 @@ use tokio::process::Command;
 
 /// The kernel refuses a longer message, and without `CAP_NET_ADMIN` one above `net.core.wmem_max`.
 const MESSAGE_LIMIT_BYTES: usize = 1 << 20;
+/// A server log above this size is rotated at the next start.
+pub(super) const LOG_LIMIT_BYTES: u64 = 8 * 1024 * 1024;
 /// Of one pass, so that a flood does not keep a thread.
 const PASS_LIMIT_MESSAGES: usize = 4096;
 
@@ -47,7 +52,7 @@ enum PassEnd {
 impl ServerLog {
     /// Takes the command's output, until the last process that has it ends.
     pub(super) fn attach(inner: &Inner, command: &mut Command) -> Result<Arc<ServerLog>, InstanceError> {
-        let file = process::open_log(&inner.paths.log)?;
+        let file = open_log(&inner.paths.log)?;
         let connect = || {
             let (ours, theirs) = rustix::net::socketpair(
                 AddressFamily::UNIX,
@@ -114,7 +119,7 @@ impl ServerLog {
             kept.clear();
             let keeps_errors =
                 by_parameter.load(Ordering::Relaxed) || inside_database.load(Ordering::Relaxed);
-            log_filter::filter(&String::from_utf8_lossy(&message), keeps_errors, &mut kept);
+            log_filter::filter(&String::from_utf8_lossy(&message), SUPERUSER, keeps_errors, &mut kept);
             // A full disk loses the message, as it would without the filter.
             let _ = file.write_all(kept.as_bytes());
         }
@@ -126,4 +131,29 @@ impl ServerLog {
         let mut socket = [PollFd::new(&self.socket, PollFlags::empty())];
         poll(&mut socket, Some(&Timespec::default())).is_ok() && socket[0].revents().contains(PollFlags::HUP)
     }
+}
+
+fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
+    let open = || {
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+        // Earlier releases let every user read it.
+        let _ = log.set_permissions(PermissionsExt::from_mode(0o600));
+        let _ = std::fs::set_permissions(path.with_extension("log.1"), PermissionsExt::from_mode(0o600));
+        Ok::<_, std::io::Error>(log)
+    };
+    let log = open().map_err(InstanceError::file("opening", path))?;
+    if log.metadata().is_ok_and(|meta| meta.len() > LOG_LIMIT_BYTES) {
+        std::fs::rename(path, path.with_extension("log.1"))
+            .map_err(InstanceError::file("moving aside", path))?;
+        return open().map_err(InstanceError::file("opening", path));
+    }
+    Ok(log)
+}
+
+/// Any tenant can write to the log. A hole frees the disk, and unlike a rotation loses no line of the end and moves none.
+pub(super) fn free_start_of_log(path: &Path) -> std::io::Result<()> {
+    use rustix::fs::FallocateFlags;
+    let log = OpenOptions::new().write(true).open(path)?;
+    let old_bytes = log.metadata()?.len().saturating_sub(LOG_LIMIT_BYTES);
+    Ok(rustix::fs::fallocate(&log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, old_bytes)?)
 }

@@ -13,7 +13,7 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::position::segments;
+use super::segment_size::segments;
 use super::session::within;
 use super::{Inner, Instance, StopMode, no_links, orphan, process};
 use quorate_model::Lsn;

@@ -9,7 +9,7 @@
 
 use super::error::InstanceError;
 use super::no_links;
-use super::position::segments;
+use super::segment_size::segments;
 use super::wal::{self, PAGE_BYTES, Segments};
 use quorate_model::{Lsn, Timeline};
 use std::os::unix::fs::FileExt;

@@ -3,9 +3,11 @@
 use super::cursor::TokenCursor;
 use quorate_archive::keys::public_key;
 use quorate_archive::store::address::StoreAddress;
+use quorate_model::SettingOwner;
 use quorate_model::backups::settings::NONE;
 use quorate_model::objective::UNLIMITED;
 use quorate_model::parameters::ParameterChanges;
+use quorate_model::parameters::ParameterValue;
 use quorate_model::settings::{self, Setting, SettingKind, SettingScope};
 use quorate_model::{AllowList, SqlError};
 use quorate_proxy::certificate::ClientAuthorities;
@@ -178,6 +180,17 @@ fn shown_span(seconds: u64) -> String {
     let units = [(86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")];
     let (size, unit) = units.into_iter().find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or(units[3]);
     format!("{} {unit}{}", seconds / size, if seconds == size { "" } else { "s" })
+}
+
+pub fn source(owner: Option<SettingOwner<'_>>) -> String {
+    match owner {
+        Some(SettingOwner::Tier(name)) => format!("tier {name}"),
+        _ => owner.map_or("default", |owner| owner.scope().name()).to_owned(),
+    }
+}
+
+pub fn source_of(value: &ParameterValue<'_>) -> String {
+    format!("{}{}", if value.is_derived { "memory of " } else { "" }, source(Some(value.source)))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! `SHOW PARAMETERS`, and the checks of statements that set PostgreSQL's parameters.
 
 use super::StatementSpec;
-use super::show_settings::source;
+use crate::language::setting::{source, source_of};
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
-use quorate_model::parameters::{ParameterChanges, ParameterValue, Parameters, digest};
+use quorate_model::parameters::{ParameterChanges, Parameters, digest};
 use quorate_model::settings::SettingScope;
 use quorate_model::suggest::closest;
 use quorate_model::{ClusterSetting, Database, Feature, PartitionMap, ReplicaId, SettingOwner, SqlError};
@@ -70,10 +70,6 @@ pub async fn check(
         }
     }
     values.keys().try_for_each(|name| map.require(Some(Feature::Parameters), name))
-}
-
-pub fn source_of(value: &ParameterValue<'_>) -> String {
-    format!("{}{}", if value.is_derived { "memory of " } else { "" }, source(Some(value.source)))
 }
 
 /// The state of a change that is not applied yet, and what it does.

@@ -1,7 +1,7 @@
 //! `SHOW OBJECTIVES` and `SHOW TIERS`: the values in force.
 
 use super::StatementSpec;
-use super::show_settings::source;
+use crate::language::setting::source;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};

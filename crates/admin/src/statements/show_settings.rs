@@ -2,7 +2,7 @@
 
 use super::StatementSpec;
 use super::alter::OwnerName;
-use crate::language::setting::shown;
+use crate::language::setting::{shown, source, source_of};
 use crate::permission::Permission;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
@@ -53,13 +53,6 @@ const COLUMNS: &[Column] = &[
     text("source", "default, cluster, server, database, or tier and its name."),
 ];
 
-pub fn source(owner: Option<SettingOwner<'_>>) -> String {
-    match owner {
-        Some(SettingOwner::Tier(name)) => format!("tier {name}"),
-        _ => owner.map_or("default", |owner| owner.scope().name()).to_owned(),
-    }
-}
-
 #[derive(Debug)]
 struct ShowSettings {
     owner: OwnerName,
@@ -96,7 +89,7 @@ impl AdminStatement for ShowSettings {
             owner.scope().settings().filter(|setting| self.only.is_none_or(|group| setting.group == group));
         let parameters = map.wanted_parameters(owner).into_iter().filter(|_| self.only.is_none());
         let of_parameter = |(name, value): (String, ParameterValue<'_>)| {
-            let source = super::parameters::source_of(&value);
+            let source = source_of(&value);
             vec![name.into(), value.text.into(), Null, "A parameter of PostgreSQL.".into(), source.into()]
         };
         let rows = listed.map(row).chain(parameters.map(of_parameter)).collect();

@@ -127,14 +127,12 @@ async fn settings_are_shown_with_their_source_and_every_one_can_be_reset() {
 #[tokio::test]
 async fn a_wrong_name_gets_the_right_one() {
     let (_port, client) = cluster().await;
+    client.batch_execute("CREATE DATABASE s.d").await.unwrap();
     for (statement, hint) in [
         ("ALTER DATABASE s.d SET pool_mdoe = 'session'", "Did you mean pool_mode?"),
         ("ALTER CLUSTER RESET archive_kep", "Did you mean archive_keep?"),
         ("ALTER SERVER s SET (cpu = 1, sesions = 5)", "Did you mean sessions?"),
-        (
-            "ALTER CLUSTER SET work_mem = '8MB'",
-            "SHOW SETTINGS lists the names. For PostgreSQL's other parameters, see the manual's page on them.",
-        ),
+        ("ALTER CLUSTER SET wrok_mem = '8MB'", "Did you mean work_mem?"),
         ("ALTER CLUSTER SET pool_size = 5", "pool_size is set by ALTER DATABASE."),
     ] {
         let error = client.batch_execute(statement).await.unwrap_err();

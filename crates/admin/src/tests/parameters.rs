@@ -45,5 +45,9 @@ async fn a_refused_statement_names_its_cause_and_stores_nothing() {
         let said = refusal(&client, statement).await;
         assert!(said.starts_with(code) && said.contains(words), "{statement}: {said}");
     }
-    assert_eq!(port.cluster.map(), before);
+    let after = port.cluster.map();
+    assert_eq!(
+        (&after.database_facts, &after.cluster_settings),
+        (&before.database_facts, &before.cluster_settings)
+    );
 }

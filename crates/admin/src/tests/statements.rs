@@ -39,7 +39,8 @@ async fn columns_are_as_promised() {
         ),
         (
             "SHOW REPLICAS",
-            "server, database, replica, node, role, state, epoch, flush_lsn, lag_bytes, pid, data_directory, socket, reason",
+            "server, database, replica, node, role, state, epoch, flush_lsn, lag_bytes, pid, data_directory, socket, reason, \
+         replay_lag_bytes, replay_lag_ms, progress",
         ),
         ("SHOW RING", "position, node, predecessor, successor, state, last_heartbeat_ms, reported_by"),
         ("SHOW POOLS", "server, database, size, used, idle, waiting, longest_wait_ms, pinned, pinned_by"),

@@ -4,7 +4,7 @@
 //! configuration file has had. A node records its file's value as the fact `file.NAME`.
 
 use crate::settings::Setting;
-use crate::{Command, Database, Facts, NodeId, PartitionMap, SettingOwner};
+use crate::{Command, Facts, NodeId, PartitionMap};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::{Index, IndexMut, RangeInclusive};
@@ -138,18 +138,6 @@ impl PartitionMap {
     /// What `ALTER CLUSTER` set.
     pub fn altered_value(&self, setting: ClusterSetting) -> Option<u32> {
         self.cluster_number(setting.name())
-    }
-
-    /// The cluster's goal, with the values that the database has or inherits.
-    pub fn capacity_goal_of(&self, database: &Database) -> Option<CapacityGoal> {
-        let mut goal = self.capacity_goal()?;
-        let owners = self.inheritance(SettingOwner::Database(database), true);
-        let below_cluster = Vec::from_iter(owners.filter(|owner| !matches!(owner, SettingOwner::Cluster)));
-        for setting in ClusterSetting::ALL {
-            let own = |owner: &SettingOwner<'_>| self.own_setting(*owner, setting.setting())?.parse().ok();
-            goal.values[setting] = below_cluster.iter().find_map(own).unwrap_or(goal.values[setting]);
-        }
-        Some(goal)
     }
 
     /// `None` until every node has recorded what its file says.

@@ -8,6 +8,7 @@ pub mod lookup;
 pub mod needs;
 pub mod parameters;
 pub mod postgres;
+mod progress;
 pub mod promises;
 pub mod setting_values;
 mod tenant_queries;

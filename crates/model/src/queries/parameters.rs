@@ -1,11 +1,11 @@
-//! PostgreSQL's parameters that operators have set, apart from those of [`super::capacity`].
+//! PostgreSQL's parameters that operators have set. Those of [`super::capacity`] are settings.
 //!
 //! A parameter is stored like a setting, under `pg.NAME`, and inherited like one. A value with which a replica did not
 //! start stays stored, and the database's fact `rolled_back.NAME` keeps it from being used.
 
 use crate::objective::FACT_PREFIX;
 use crate::settings::MEMORY;
-use crate::{Command, Database, Facts, PartitionMap, SettingOwner};
+use crate::{CapacityGoal, ClusterSetting, Command, Database, Facts, PartitionMap, SettingOwner};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ fn for_memory(bytes: u64) -> [(&'static str, String); 5] {
 }
 
 /// The facts whose names begin with `prefix`, without it.
-fn below<'f>(facts: Option<&'f Facts>, prefix: String) -> impl Iterator<Item = (&'f str, &'f str)> {
+fn below(facts: Option<&Facts>, prefix: String) -> impl Iterator<Item = (&str, &str)> {
     let from = facts.map(|facts| facts.range(prefix.clone()..)).into_iter().flatten();
     from.map_while(move |(name, value)| Some((name.strip_prefix(&prefix)?, value.as_str())))
 }
@@ -96,6 +96,18 @@ impl PartitionMap {
             }
         }
         all
+    }
+
+    /// The cluster's goal, with the values that the database has or inherits.
+    pub fn capacity_goal_of(&self, database: &Database) -> Option<CapacityGoal> {
+        let mut goal = self.capacity_goal()?;
+        let owners = self.inheritance(SettingOwner::Database(database), true);
+        let below_cluster = Vec::from_iter(owners.filter(|owner| !matches!(owner, SettingOwner::Cluster)));
+        for setting in ClusterSetting::ALL {
+            let own = |owner: &SettingOwner<'_>| self.own_setting(*owner, setting.setting())?.parse().ok();
+            goal.values[setting] = below_cluster.iter().find_map(own).unwrap_or(goal.values[setting]);
+        }
+        Some(goal)
     }
 
     fn wanted_values(&self, database: &Database) -> Parameters {

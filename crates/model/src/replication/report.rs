@@ -1,8 +1,8 @@
 //! A node's reports about its replicas: the volatile input of the coordinator's decisions.
 
-use crate::parameters::ParameterChanges;
-use crate::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline, Unit};
+use crate::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The state of one replica as its own node sees it now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,31 +71,14 @@ pub struct CopyProgress {
     pub elapsed_ms: u64,
 }
 
-impl CopyProgress {
-    /// At the rate so far.
-    pub fn seconds_left(&self) -> Option<u64> {
-        let left = u128::from(self.total_bytes.saturating_sub(self.done_bytes)) * u128::from(self.elapsed_ms);
-        Some(left.checked_div(self.done_bytes.into())?.div_ceil(1_000) as u64)
-    }
-}
-
-impl std::fmt::Display for CopyProgress {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of {} copied", Unit::Bytes.show(self.done_bytes), Unit::Bytes.show(self.total_bytes))?;
-        let left =
-            self.seconds_left().map(|seconds| Unit::Milliseconds.show(seconds.max(1).saturating_mul(1_000)));
-        left.map_or(Ok(()), |left| write!(f, ", about {left} left"))
-    }
-}
-
-/// How far an instance has got with its database's [parameters](crate::parameters).
+/// How far an instance has got with its database's parameters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ParameterReport {
-    /// The [digest](crate::parameters::digest) of those that it has loaded.
+    /// The digest of those that it has loaded.
     pub digest: u64,
     /// Those that need a restart, with the values that it runs with.
-    pub pending: ParameterChanges,
+    pub pending: BTreeMap<String, Option<String>>,
     /// Why it did not start with them.
     pub start_error: Option<String>,
 }
@@ -123,14 +106,6 @@ impl ReplicaReport {
             size_bytes: 0,
             details: ReplicaDetails::default(),
         }
-    }
-
-    /// How far a copy is, or how far behind a standby, in words.
-    pub fn progress(&self) -> Option<String> {
-        let ReplicaDetails { replay_lag_bytes, replay_lag_ms, copy, .. } = self.details;
-        let (bytes, time) = (Unit::Bytes.show(replay_lag_bytes), Unit::Milliseconds.show(replay_lag_ms));
-        let lag = (replay_lag_ms >= 1_000).then(|| format!("{bytes} of WAL to replay, about {time}"));
-        copy.map(|copy| copy.to_string()).or(lag)
     }
 
     /// Whether the instance runs and answers its agent's probe.

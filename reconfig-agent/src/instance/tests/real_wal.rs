@@ -1,7 +1,7 @@
 //! The reader of the WAL against the WAL of a real server.
 
 use super::fixture::*;
-use crate::instance::position::segments;
+use crate::instance::segment_size::segments;
 use crate::instance::wal::{self, Tail};
 use quorate_model::{Lsn, Timeline};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! A standby's WAL ends inside a record, and the new timeline forks before that record.
 
 use super::fixture::*;
-use crate::instance::position::segments;
+use crate::instance::segment_size::segments;
 use crate::instance::wal::{PAGE_BYTES, SEGMENT_MIB};
 use crate::instance::{Instance, InstanceError, PostmasterState};
 use quorate_model::{Epoch, Lsn, Timeline};

@@ -10,7 +10,7 @@ mod stream;
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::position::segments;
+use super::segment_size::segments;
 use super::{Inner, PostmasterState, no_links, wal};
 use crate::tunnel::WalSource;
 use quorate_model::{Lsn, Timeline};

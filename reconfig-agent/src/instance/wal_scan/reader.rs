@@ -2,7 +2,7 @@
 
 use crate::instance::error::InstanceError;
 use crate::instance::no_links;
-use crate::instance::position::segments;
+use crate::instance::segment_size::segments;
 use crate::instance::wal::{self, PAGE_BYTES, Segments};
 use bytes::Buf;
 use quorate_model::{Lsn, Timeline};

@@ -9,7 +9,7 @@ use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{Endpoint, Ledger, binaries, document, pgbench, wait};
-use side::{BenchEvent, LIMIT, MeasuredCluster, Setup};
+use side::{BenchEvent, BenchSetup, LIMIT, MeasuredCluster};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use updates::RandomUpdates;
 
 #[derive(Debug, Parser)]
 #[command(about = "Measures a large, busy database through failures, beside Patroni")]
-pub struct Args {
+pub struct LargeArgs {
     /// pgbench's scale; 70 is about 1 GB.
     #[arg(long, env = "N", default_value_t = 350)]
     scale: u32,
@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(long, default_value_t = 20)]
     flush_ms: u64,
     #[arg(long, value_delimiter = ',', default_value = "fast,slow,patroni")]
-    setups: Vec<Setup>,
+    setups: Vec<BenchSetup>,
     /// Overwrites this file with the tables, the date and the hardware.
     #[arg(long)]
     document: Option<PathBuf>,
@@ -49,10 +49,10 @@ struct LargeReport {
 }
 
 fn main() -> anyhow::Result<()> {
-    quorate_integration::harness::block_on(run(Args::parse()))
+    quorate_integration::harness::block_on(run(LargeArgs::parse()))
 }
 
-async fn run(args: Args) -> anyhow::Result<()> {
+async fn run(args: LargeArgs) -> anyhow::Result<()> {
     let table = |header: &[&str]| {
         let mut table = Table::new();
         table.load_preset(presets::ASCII_MARKDOWN).set_header(header.to_vec());
@@ -84,8 +84,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn measure(
     cluster: &mut MeasuredCluster,
-    setup: Setup,
-    args: &Args,
+    setup: BenchSetup,
+    args: &LargeArgs,
     report: &mut LargeReport,
 ) -> anyhow::Result<()> {
     let (name, empty_kib) = (setup.name(args), cluster.daemon_kib());
@@ -124,7 +124,7 @@ async fn measure(
         ];
         eprintln!("{}", row.join(" | "));
         report.events.add_row(row);
-        if setup != Setup::Patroni {
+        if setup != BenchSetup::Patroni {
             report
                 .broken
                 .extend(verdict.verify().err().map(|error| format!("{name}, {}: {error}", event.name())));
@@ -134,7 +134,7 @@ async fn measure(
         }
     }
     eprintln!("{name}: {} rows were updated", updates.end().await);
-    if setup != Setup::Patroni {
+    if setup != BenchSetup::Patroni {
         let mib = |kib: u64| format!("{} MiB", kib >> 10);
         report.memory.add_row([name, format!("{:.1} GB", size / 1e9), mib(empty_kib), mib(peak_kib)]);
     }

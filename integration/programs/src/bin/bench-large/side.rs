@@ -1,6 +1,6 @@
 //! The clusters that are measured, and what each event does to them.
 
-use crate::Args;
+use crate::LargeArgs;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use quorate_integration::admin::DatabaseView;
@@ -18,27 +18,27 @@ const LINK_DELAY: Duration = Duration::from_millis(2);
 const PARAMETERS: [(&str, &str); 2] = [("shared_buffers", "512MB"), ("max_wal_size", "2GB")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Setup {
+pub enum BenchSetup {
     Fast,
     /// Slow flushes, and delay between the nodes.
     Slow,
     Patroni,
 }
 
-impl Setup {
-    pub fn name(self, args: &Args) -> String {
+impl BenchSetup {
+    pub fn name(self, args: &LargeArgs) -> String {
         match self {
-            Setup::Fast => "Quorate".to_owned(),
-            Setup::Slow => {
+            BenchSetup::Fast => "Quorate".to_owned(),
+            BenchSetup::Slow => {
                 format!("Quorate, flushes +{} ms, links +{} ms", args.flush_ms, LINK_DELAY.as_millis())
             }
-            Setup::Patroni => "Patroni".to_owned(),
+            BenchSetup::Patroni => "Patroni".to_owned(),
         }
     }
 
     /// Patroni does not move replicas.
     pub fn has(self, event: BenchEvent) -> bool {
-        (self, event) != (Setup::Patroni, BenchEvent::Move)
+        (self, event) != (BenchSetup::Patroni, BenchEvent::Move)
     }
 }
 
@@ -75,13 +75,13 @@ pub enum MeasuredCluster {
 }
 
 impl MeasuredCluster {
-    pub async fn start(setup: Setup, args: &Args) -> anyhow::Result<MeasuredCluster> {
+    pub async fn start(setup: BenchSetup, args: &LargeArgs) -> anyhow::Result<MeasuredCluster> {
         eprintln!("{}: starting", setup.name(args));
-        if setup == Setup::Patroni {
+        if setup == BenchSetup::Patroni {
             let parameters = PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned()));
             return Patroni::start(Times::MINIMUM, &parameters).await.map(MeasuredCluster::Patroni);
         }
-        let is_slow = setup == Setup::Slow;
+        let is_slow = setup == BenchSetup::Slow;
         // The product's default, which the demo shortens.
         let settings = vec![("replace_after_s", "300".to_owned())];
         let options = ClusterOptions {
@@ -102,7 +102,7 @@ impl MeasuredCluster {
     }
 
     /// Slows the disks, now that the data is loaded.
-    pub async fn begin(&self, args: &Args) -> anyhow::Result<()> {
+    pub async fn begin(&self, args: &LargeArgs) -> anyhow::Result<()> {
         self.wait_healthy().await?;
         match self {
             MeasuredCluster::Quorate(cluster) => cluster
@@ -176,7 +176,7 @@ impl MeasuredCluster {
         &mut self,
         event: BenchEvent,
         primary: &str,
-        args: &Args,
+        args: &LargeArgs,
     ) -> anyhow::Result<Option<Duration>> {
         if event == BenchEvent::Nothing {
             sleep(STEADY).await;

@@ -1,0 +1,30 @@
+//! The progress of a copy or of replay, in words.
+
+use crate::{CopyProgress, ReplicaDetails, ReplicaReport, Unit};
+
+impl CopyProgress {
+    /// At the rate so far.
+    pub fn seconds_left(&self) -> Option<u64> {
+        let left = u128::from(self.total_bytes.saturating_sub(self.done_bytes)) * u128::from(self.elapsed_ms);
+        Some(left.checked_div(self.done_bytes.into())?.div_ceil(1_000) as u64)
+    }
+}
+
+impl std::fmt::Display for CopyProgress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} of {} copied", Unit::Bytes.show(self.done_bytes), Unit::Bytes.show(self.total_bytes))?;
+        let left =
+            self.seconds_left().map(|seconds| Unit::Milliseconds.show(seconds.max(1).saturating_mul(1_000)));
+        left.map_or(Ok(()), |left| write!(f, ", about {left} left"))
+    }
+}
+
+impl ReplicaReport {
+    /// How far a copy is, or how far behind a standby, in words.
+    pub fn progress(&self) -> Option<String> {
+        let ReplicaDetails { replay_lag_bytes, replay_lag_ms, copy, .. } = self.details;
+        let (bytes, time) = (Unit::Bytes.show(replay_lag_bytes), Unit::Milliseconds.show(replay_lag_ms));
+        let lag = (replay_lag_ms >= 1_000).then(|| format!("{bytes} of WAL to replay, about {time}"));
+        copy.map(|copy| copy.to_string()).or(lag)
+    }
+}
