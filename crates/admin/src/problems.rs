@@ -221,7 +221,8 @@ impl ClusterSurvey<'_> {
         if !self.has_majority {
             return "a majority of nodes, for a failover".to_owned();
         }
-        if self.map.is_failover_suspended(SettingOwner::Database(database)) && database.primary().is_some() {
+        let lacks_primary = database.primary().is_some() || matches!(database.phase, Phase::Electing { .. });
+        if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
             return format!("its primary, because {SUSPENDED}");
         }
         let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });

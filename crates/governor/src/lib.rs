@@ -27,7 +27,7 @@ use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_config::ThrottleConfig;
 use quorate_model::disk::replica_disk;
-use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, Term};
+use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Term};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
@@ -171,7 +171,10 @@ impl Governor {
             let is_current =
                 |report: &&ReplicaReport| report.lag_bytes < CATCHING_UP_BYTES && report.flush_lsn.0 > 0;
             judged.log_position = report.filter(is_current).map(|report| report.flush_lsn.0);
-            let replays = report.filter(|report| report.is_healthy() && report.streaming.is_some());
+            let replays = report.filter(|report| {
+                matches!(report.run, RunState::Running | RunState::Building | RunState::Starting)
+                    && report.streaming.is_some()
+            });
             judged.replay =
                 replays.zip(judged.tenant.replay_limit).map(|(report, (limit_ms, is_new_copy))| ReplayLoad {
                     lag_ms: report.details.replay_lag_ms,

@@ -20,6 +20,11 @@ impl<T: Serialize> Serialize for Extensible<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Extensible<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        serde_json::from_str(&String::deserialize(deserializer)?).map(Extensible).map_err(D::Error::custom)
+        /// By its name, the tests of recorded bytes know that the string is JSON.
+        #[derive(Deserialize)]
+        struct ExtensibleJson(String);
+        serde_json::from_str(&ExtensibleJson::deserialize(deserializer)?.0)
+            .map(Extensible)
+            .map_err(D::Error::custom)
     }
 }

@@ -161,7 +161,11 @@ impl<'de> Deserializer<'de> for &mut ValueWalk<'_> {
         self.deserialize_unit(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value, Error> {
+        if name == "ExtensibleJson" {
+            let json = self.leaf(|_| "{}".to_owned(), |text| format!("{text:?}"))?;
+            return visitor.visit_newtype_struct(serde::de::value::StringDeserializer::new(json));
+        }
         visitor.visit_newtype_struct(self)
     }
 

@@ -33,8 +33,14 @@ fn a_database_is_tuned_under_load() {
             .await?;
 
         let tuned = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        set(cluster, "shared_preload_libraries = 'absent'", "shared_preload_libraries", "rolled back", "")
-            .await?;
+        set(
+            cluster,
+            "shared_preload_libraries = 'absent'",
+            "shared_preload_libraries",
+            "rolled back",
+            "pg_stat_statements",
+        )
+        .await?;
         let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         ensure!(after.primary()?.pid == tuned.primary()?.pid, "the primary was restarted: {after:?}");
 

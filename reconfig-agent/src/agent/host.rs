@@ -170,7 +170,15 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     /// Sets which admitted replicas may run pg_rewind.
     fn admit_rewinds(&self, _database: DatabaseId, _epoch: Epoch, _rewinders: BTreeSet<ReplicaId>) {}
     /// A commit waits for `k` of `voters`. `settled` is false during a membership change.
-    fn set_voters(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
+    fn set_voters(
+        &self,
+        _database: DatabaseId,
+        _voters: &BTreeSet<ReplicaId>,
+        _lagging: &BTreeSet<ReplicaId>,
+        _k: usize,
+        _settled: bool,
+    ) {
+    }
     async fn cut_all(&self, database: DatabaseId);
     /// Like `cut_all`, but base backups and rewinds may go on.
     async fn fence(&self, database: DatabaseId) {

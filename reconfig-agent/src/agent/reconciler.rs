@@ -354,9 +354,10 @@ impl Agent {
         };
         if replica.state().leading.is_some() {
             self.gates().set_rules(replica.database, database.options.reads, database.options.commits);
-            let (voters, settled) =
-                (self.voters_to_feed_first(replica, database), database.phase == Phase::Stable);
-            self.0.upstreams.set_voters(replica.database, &voters, database.current.k as usize, settled);
+            let (last, settled) =
+                (self.voters_to_feed_last(replica, database), database.phase == Phase::Stable);
+            let (voters, k) = (&database.current.voters, database.current.k as usize);
+            self.0.upstreams.set_voters(replica.database, voters, &last, k, settled);
             self.recompute_lease(replica);
         }
         match duty {
@@ -367,7 +368,7 @@ impl Agent {
             }
             ReplicaTask::Follow(route) => {
                 self.attach_checked(replica, route, &database.lineage).await?;
-                replica.arrange_slots(database.replicas.keys().copied()).await?;
+                replica.arrange_slots(database.copies()).await?;
                 if replica.downstream.status().streaming.is_none() && replica.instance.is_log_gone().await {
                     let mut state = replica.state();
                     // It may have been elected during the check.
@@ -388,13 +389,13 @@ impl Agent {
 
     /// While enough voters keep up, one that lags gets its WAL after them, like a learner. It is then never the most
     /// advanced, so no election has to promote it and wait for its replay.
-    fn voters_to_feed_first(&self, replica: &LocalReplica, database: &Database) -> BTreeSet<ReplicaId> {
+    fn voters_to_feed_last(&self, replica: &LocalReplica, database: &Database) -> BTreeSet<ReplicaId> {
         let (voters, lagging) = (&database.current.voters, replica.state().lagging.clone());
         let current = &(voters - &lagging) & &self.0.upstreams.followers(database.id);
         if voters.is_disjoint(&lagging) || current.len() < database.current.k as usize {
-            voters.clone()
+            BTreeSet::new()
         } else {
-            current
+            voters - &current
         }
     }
 

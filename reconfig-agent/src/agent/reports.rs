@@ -2,7 +2,7 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
-use crate::decide::replay_lag::ReplayLag;
+use crate::decide::replay_lag::{ReplayLag, ReplayMeter};
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
 use crate::protocol::{AgentRequest, encode_detailed};
@@ -173,8 +173,12 @@ impl Agent {
 
 /// Stores a running instance's progress for reports.
 async fn sample_one(replica: &LocalReplica, deadline: Duration) {
-    if !matches!(*replica.instance.process().borrow(), PostmasterState::Running { .. }) {
-        return;
+    let process = replica.instance.process().borrow().clone();
+    match process {
+        PostmasterState::Running { .. } => {}
+        PostmasterState::Starting { pid } => return sample_start(replica, pid).await,
+        PostmasterState::Hung { .. } => return,
+        _ => return replica.state().replay = Default::default(),
     }
     let Ok(Ok(progress)) = tokio::time::timeout(deadline, replica.instance.progress()).await else { return };
     let mut report = self_report(replica);
@@ -195,15 +199,27 @@ async fn sample_one(replica: &LocalReplica, deadline: Duration) {
         }
         None => state.replay = Default::default(),
     }
-    let ReplayLag { bytes: replay_lag_bytes, ms: replay_lag_ms, rate: replay_rate } = state.replay.lag();
-    report.details = ReplicaDetails {
-        replay_lsn: replayed,
+    state.report = Some(report);
+}
+
+/// A new copy replays the WAL of its base backup before it answers, which can take hours.
+async fn sample_start(replica: &LocalReplica, postmaster: u32) {
+    let tunnel = replica.downstream.status();
+    let Some(instance) = replica.instance.real().filter(|_| tunnel.streaming.is_some()) else { return };
+    if let Some(replayed) = instance.replayed_while_starting(postmaster).await {
+        replica.state().replay.observe(quorate_clock::boot_now() / 1_000_000, replayed, tunnel.upstream_end);
+    }
+}
+
+fn replay_details(meter: &ReplayMeter) -> ReplicaDetails {
+    let ReplayLag { bytes: replay_lag_bytes, ms: replay_lag_ms, rate: replay_rate } = meter.lag();
+    ReplicaDetails {
+        replay_lsn: meter.replayed(),
         replay_lag_bytes,
         replay_lag_ms,
         replay_rate,
         ..Default::default()
-    };
-    state.report = Some(report);
+    }
 }
 
 fn self_report(replica: &LocalReplica) -> ReplicaReport {
@@ -241,6 +257,6 @@ fn self_report(replica: &LocalReplica) -> ReplicaReport {
         socket: replica.instance.sockets().display().to_string(),
         sessions: 0,
         size_bytes: sampled.map_or(0, |r| r.size_bytes),
-        details: sampled.filter(|_| pid.is_some()).map(|r| r.details.clone()).unwrap_or_default(),
+        details: pid.map(|_| replay_details(&state.replay)).unwrap_or_default(),
     }
 }

@@ -9,7 +9,7 @@ use super::view::{ClusterView, ReplicaHealth};
 use super::{election, operations, ownership, placeholders, recovery, switchover};
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, NodeId, Phase, ReplicaId, RunState,
-    position,
+    SettingOwner, position,
 };
 use std::collections::BTreeSet;
 
@@ -61,6 +61,7 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         {
             ElectionResult::Uncovered { missing: current.voters.into_iter().collect() }
         }
+        ElectionResult::Elected(_) if waits_for_incumbent(view, database, progress) => ElectionResult::Wait,
         outcome => outcome,
     };
     match outcome {
@@ -94,6 +95,13 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         }
     }
     acts
+}
+
+/// While failover is suspended, only a switchover goes on without the incumbent.
+fn waits_for_incumbent(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    progress.fences.get(&database.current.primary).is_none_or(|fenced| fenced.position.is_none())
+        && !progress.trigger.as_ref().is_some_and(|trigger| trigger.switchover)
+        && view.map.is_failover_suspended(SettingOwner::Database(database))
 }
 
 /// If a voter is impaired or lags, returns the best other one to prefer in a tie.

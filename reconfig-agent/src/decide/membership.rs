@@ -94,7 +94,10 @@ pub(super) fn admit_learner(view: &ClusterView<'_>, database: &Database) -> Opti
     if database.is_read_only() {
         return None;
     }
-    let ready = database.learners().find(|r| Some(*r) != moving && view.is_ready(database, *r))?;
+    // Without a live voter, commits wait for whoever can acknowledge them.
+    let is_urgent = !has_live_voter(view, database);
+    let is_fit = |r: ReplicaId| view.has_caught_up(database, r) || is_urgent && view.is_ready(database, r);
+    let ready = database.learners().find(|r| Some(*r) != moving && is_fit(*r))?;
     let mut voters = database.current.voters.clone();
     if voters.len() >= wanted {
         let dead = voters.iter().copied().find(|r| lost(view, database, *r))?;

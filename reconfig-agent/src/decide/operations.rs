@@ -347,7 +347,7 @@ fn move_replica(
             format!("{built} took the place of a copy that was lost meanwhile, and {from} is needed");
         return Some(failed(operation, because));
     }
-    if counts || view.is_ready(database, built) {
+    if counts || view.has_caught_up(database, built) {
         let mut voters = database.current.voters.clone();
         voters.remove(&from);
         if built != database.current.primary {

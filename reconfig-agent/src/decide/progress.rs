@@ -52,7 +52,7 @@ pub struct TermProgress {
     pub lease_until_ms: u64,
     pub opened: bool,
     pub retired: bool,
-    pub checkpointed: bool,
+    pub checkpointed_ms: Option<u64>,
     /// When the primary last had no long transaction.
     pub no_long_transaction_ms: Option<u64>,
     /// This term's primary is ready to be the source of a rewind.
@@ -135,7 +135,7 @@ impl TermProgress {
             (OrderKind::Barrier, OrderReply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
             (OrderKind::Open, _) => self.opened = true,
             (OrderKind::Retire, _) => self.retired = true,
-            (OrderKind::Checkpoint, _) => self.checkpointed = true,
+            (OrderKind::Checkpoint, _) => self.checkpointed_ms = Some(now_ms),
             (OrderKind::CheckTransactions, _) => self.no_long_transaction_ms = Some(now_ms),
             (OrderKind::PrepareSource, _) => self.source_ready = true,
             _ => {}

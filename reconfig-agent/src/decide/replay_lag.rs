@@ -31,12 +31,16 @@ impl ReplayMeter {
         self.lag
     }
 
+    pub fn replayed(&self) -> Option<Lsn> {
+        self.samples.back().map(|(_, replayed)| *replayed)
+    }
+
     pub fn observe(&mut self, now_ms: u64, replayed: Lsn, end: Lsn) {
         let (bytes, end_before) = (end.since(replayed), std::mem::replace(&mut self.end, end));
         let has_restarted = self.samples.back().is_none_or(|(_, before)| replayed < *before);
         if bytes == 0 || replayed >= end_before || has_restarted {
             (self.samples, self.kept_up_ms) = ([(now_ms, replayed)].into(), now_ms);
-            self.lag = ReplayLag { bytes, ms: 0, rate: 0 };
+            self.lag = ReplayLag { bytes, ms: u64::from(has_restarted && bytes > 0), rate: 0 };
             return;
         }
         self.samples.push_back((now_ms, replayed));
@@ -70,9 +74,9 @@ mod tests {
 
     #[test]
     fn the_estimate_is_the_time_that_is_left() {
-        assert_eq!(course((0..4).map(|at| (at * 50, at * 50 + 3))), [0; 4], "busy, and keeping up");
+        assert_eq!(course((0..4).map(|at| (at * 50, at * 50 + 3))), [1, 0, 0, 0], "busy, and keeping up");
         let burst = course((0..=40).map(|at| (at * 10, 400)));
         assert_eq!([burst[1], burst[10], burst[39], burst[40]], [4, 30, 1, 0]);
-        assert_eq!(course((0..4).map(|_| (7, 9))), [0, 1, 2, 3], "standing still");
+        assert_eq!(course((0..4).map(|_| (7, 9))), [1, 1, 2, 3], "standing still");
     }
 }

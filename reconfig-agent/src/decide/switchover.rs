@@ -13,6 +13,8 @@ use quorate_model::{
 const RETURN_MS: u64 = 15_000;
 /// For how long the news that no transaction is long holds.
 const CHECK_LASTS_MS: u64 = 1_000;
+/// After an older checkpoint, the one at the primary's stop would be long.
+const CHECKPOINT_LASTS_MS: u64 = 3_000;
 /// A large database's checkpoint can outlast its order.
 const CHECKPOINT_TRIES: u32 = 3;
 
@@ -112,7 +114,12 @@ pub(super) fn next_step(
         };
         return order(view, database, progress, primary, check).map(|order| vec![order]).or_else(waits);
     }
-    if !progress.checkpointed && progress.failures_of(OrderKind::Checkpoint, primary) < CHECKPOINT_TRIES {
+    let given_up = progress
+        .failures
+        .get(&(OrderKind::Checkpoint, primary))
+        .filter(|failure| failure.count >= CHECKPOINT_TRIES);
+    let tried_ms = progress.checkpointed_ms.max(given_up.map(|failure| failure.retry_at_ms));
+    if tried_ms.is_none_or(|at_ms| view.now_ms > at_ms + CHECKPOINT_LASTS_MS) {
         let mut acts: Vec<Decision> =
             record_step(Some(operation), OperationStep::Checkpointing).into_iter().collect();
         acts.extend(order(view, database, progress, primary, OrderAction::Checkpoint));

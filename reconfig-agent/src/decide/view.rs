@@ -3,9 +3,10 @@
 pub mod troubles;
 
 use super::timers::Timers;
+use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaId,
-    ReplicaReport, RunState,
+    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaDetails,
+    ReplicaId, ReplicaReport, RunState,
 };
 use std::collections::BTreeMap;
 use troubles::TroubleCache;
@@ -124,6 +125,17 @@ impl ClusterView<'_> {
                     && r.streaming.is_some_and(|e| e.same_term(database.epoch))
                     && r.lag_bytes <= self.timers.learner_lag_bytes
             })
+    }
+
+    /// Whether a learner is ready, and could be promoted within `recovery_time`. Until its rate is measured, it is not.
+    pub fn has_caught_up(&self, database: &Database, replica: ReplicaId) -> bool {
+        let limit_s = self.map.limit_setting(database, &RECOVERY_TIME);
+        let is_late = self.report(replica).zip(limit_s).is_some_and(|(report, limit_s)| {
+            let ReplicaDetails { replay_lag_ms, replay_lag_bytes, replay_rate, .. } = report.details;
+            replay_lag_ms > 0
+                && replay_lag_bytes > replay_rate.saturating_mul(limit_s).max(self.timers.learner_lag_bytes)
+        });
+        self.is_ready(database, replica) && !is_late
     }
 
     /// How long the replica needs to replay its WAL.

@@ -4,7 +4,9 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
+use super::patience::children;
 use super::position::epoch_of;
+use super::segment_size::segments;
 use super::wal_scan::{BacklogScan, LogEnd, ScanStart, WHAT};
 use super::{Inner, Instance};
 use parking_lot::Mutex;
@@ -14,13 +16,14 @@ use std::time::Duration;
 
 const QUICK: Duration = Duration::from_secs(5);
 
-/// All of it concerns the running postmaster.
 #[derive(Default)]
 pub struct Backlog {
     scan: Arc<tokio::sync::Mutex<Option<BacklogScan>>>,
     /// Held while [`super::wal_receiver`] may write.
     pub receiving: Arc<tokio::sync::Mutex<()>>,
     pub known: Mutex<KnownWal>,
+    /// The newest timeline for which the receiver has restarted the standby. The rest concerns the running postmaster.
+    pub restarted_for: Mutex<Timeline>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,6 +32,8 @@ pub struct KnownWal {
     pub end: Lsn,
     /// The newest timeline that the daemon has written WAL of.
     pub received_timeline: Timeline,
+    /// That of the last whole record that a scan has found.
+    pub scanned_timeline: Timeline,
     /// Where replay was at the last sample.
     pub sampled_replay: Lsn,
 }
@@ -48,6 +53,20 @@ impl Backlog {
 }
 
 impl Instance {
+    /// How far a standby that accepts no connections yet has replayed, by the title of its startup process.
+    pub async fn replayed_while_starting(&self, postmaster: u32) -> Option<Lsn> {
+        let directory = self.inner.paths.wal();
+        let find = move || {
+            let title = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
+            let mut titles = children(postmaster).into_iter().filter_map(title);
+            let name = titles
+                .find_map(|title| Some(title.split_once("startup recovering ")?.1.get(..24)?.to_owned()))?;
+            let log = segments(&directory).ok()?;
+            Some(Lsn(log.number_of_file(&name)? * log.round_up(Lsn(1)).0))
+        };
+        tokio::task::spawn_blocking(find).await.ok()?
+    }
+
     /// Reads on in the backlog of a standby that lags, so that a fence has little left to read.
     pub async fn scan_backlog(&self, is_lagging: bool) -> Result<(), InstanceError> {
         if self.inner.without_sql.is_active() {
@@ -111,7 +130,7 @@ impl Inner {
             return Err(InstanceError::Inconsistent);
         }
         let mut known = self.backlog.known.lock();
-        known.end = known.end.max(end.position.lsn);
+        (known.end, known.scanned_timeline) = (known.end.max(end.position.lsn), end.position.timeline);
         Ok((end, kept.as_ref().is_some_and(|scan| scan.epoch_change.is_none())))
     }
 

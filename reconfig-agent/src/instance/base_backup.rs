@@ -4,7 +4,7 @@ use super::error::InstanceError;
 use super::files::{FileSystem, blocking};
 use super::lifecycle::StartRole;
 use super::settings::{SUPERUSER, conninfo_value};
-use super::{Inner, Instance, process, spawn, tool};
+use super::{DiskSpace, Inner, Instance, process, spawn, tool};
 use quorate_model::CopyProgress;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use rustix::process::Signal;
@@ -120,6 +120,14 @@ impl Inner {
                 let Some(Ok(done)) = ended.run_until_cancelled(grown).await else { return Ok(disk) };
                 disk = blocking(program, move || disk.sync().map(|()| disk)).await?;
                 flushed = done;
+                let wal = self.paths.wal();
+                if program == "pg_basebackup" {
+                    let room = blocking(program, move || Ok(DiskSpace::check_room_for_wal(&wal))).await?;
+                    if room.is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull) {
+                        let message = "the disk has no room for the WAL of this copy; hint: free space, or raise copy_rate".to_owned();
+                        return Err(InstanceError::Tool { program, status: "stopped".to_owned(), message });
+                    }
+                }
             }
         };
         tokio::try_join!(copy, flush).map(|((), disk)| disk)

@@ -53,6 +53,16 @@ impl DiskSpace {
         budget.max((self.total_bytes / 8).min(2 << 30))
     }
 
+    /// Fails if the rest of the disk is needed for other databases to go on. Blocking.
+    pub fn check_room_for_wal(directory: &Path) -> io::Result<()> {
+        let DiskSpace { total_bytes, free_bytes } = DiskSpace::of(directory)?;
+        if free_bytes < (SCARCE_BYTES / 2).min(total_bytes / 20) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
+    }
+
     pub fn is_scarce(self) -> bool {
         self.free_bytes < SCARCE_BYTES.min(self.total_bytes / 10)
     }

@@ -13,8 +13,6 @@ const END_OF_ROLE: &str = "~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~~
 const ALWAYS_KEPT: [&str; 5] = ["40P", "53", "54", "58", "XX"];
 /// Warnings of wraparound have no code of their own before PostgreSQL 17.
 const WRAPAROUND: [&str; 3] = ["must be vacuumed", "far in the past", "multixact \"members\" limit"];
-/// Begin the messages of `log_statement` and `log_min_duration_statement`.
-const STATEMENTS: [&str; 3] = ["duration: ", "statement: ", "execute "];
 
 /// The `log_line_prefix` that [`filter`] reads. PostgreSQL allows no tab in an application's name.
 pub fn line_prefix() -> String {
@@ -81,7 +79,7 @@ pub fn filter(message: &str, daemon_role: &str, keeps_errors: bool, out: &mut St
     let (severity, text) = parts[0].split_once(":  ").unwrap_or_default();
     // The daemon's statements hold password verifiers.
     let is_daemons = prefix.session.is_some_and(|(_, role)| role == daemon_role);
-    if is_daemons && severity == "LOG" && STATEMENTS.iter().any(|start| text.starts_with(start)) {
+    if is_daemons && severity == "LOG" && prefix.process == "client backend" {
         return;
     }
     let is_error = !["LOG", "FATAL", "PANIC"].contains(&severity);
@@ -151,7 +149,7 @@ mod tests {
         );
         let wraparound = ["WARNING:  database \"a\" must be vacuumed within 9 transactions"];
         assert_ne!(kept(&message("01000", "client backend", Some("ann"), &wraparound), false), "");
-        for parts in [&parts[..], &["LOG:  statement: secret"]] {
+        for parts in [&parts[..], &["LOG:  statement: secret"], &["LOG:  AUDIT: secret"]] {
             assert!(
                 !kept(&message("42601", "client backend", Some(SUPERUSER), parts), true).contains("secret")
             );

@@ -79,7 +79,17 @@ impl Inner {
         }
         // The record that names the timeline was flushed before recovery ended.
         self.promotion_is_logged().await?;
-        self.read_history().await
+        let (promotion, elected_with) =
+            (self.read_history().await?, self.backlog.known.lock().scanned_timeline);
+        // Its WAL would now lack commits for which it was elected (safety:durable-commits).
+        if elected_with > Timeline(0)
+            && promotion.history.iter().all(|(ancestor, _)| *ancestor != elected_with)
+        {
+            let detail = format!("its recovery ended without timeline {elected_with}, which its WAL has");
+            self.storage_failed(detail.clone()).await;
+            return Err(InstanceError::Protocol { what: WHAT, detail });
+        }
+        Ok(promotion)
     }
 
     /// Recovery learns of a timeline only when a walreceiver fails. Promoted before that, it would end at the fork, and

@@ -46,6 +46,11 @@ impl Tuning {
         Tuning { last_good: stored.unwrap_or_default(), ..Tuning::default() }
     }
 
+    fn request(&mut self, parameters: Parameters) {
+        self.failure.take_if(|(failed, _)| *failed != parameters);
+        self.wanted.parameters = parameters;
+    }
+
     /// Chooses the values of a start.
     pub fn begin_start(&mut self) {
         self.failure.take_if(|(failed, _)| *failed != self.wanted.parameters);
@@ -81,7 +86,7 @@ impl Instance {
         let keeps_errors =
             parameters.get("log_min_messages").is_some_and(|level| log_filter::includes_errors(level));
         self.inner.log_rules.by_parameter.store(keeps_errors, Ordering::Relaxed);
-        self.inner.tuning.lock().wanted.parameters = parameters;
+        self.inner.tuning.lock().request(parameters);
     }
 
     pub fn parameter_report(&self) -> ParameterReport {
@@ -146,8 +151,13 @@ impl Instance {
     }
 }
 
+/// A small change is not worth a reload. What is ignored must stay far below the disk's reserve.
+fn next_budget_mib(known: u64, measured: u64) -> u64 {
+    if known.abs_diff(measured) > (measured / 8).min(1_024) { measured } else { known }
+}
+
 impl Inner {
-    /// A small change is not worth a reload. Blocking.
+    /// Blocking.
     pub fn measure_wal_budget(&self) -> Result<(), InstanceError> {
         let directory = self.paths.wal();
         let measure = || {
@@ -157,9 +167,7 @@ impl Inner {
         let budget = self.limits.max_slot_wal_keep_size_mib.map_or_else(measure, |fixed| Ok(fixed.into()));
         let budget = budget.map_err(InstanceError::file("measuring", &directory))?.min(i32::MAX as u64);
         let known = &mut self.tuning.lock().wanted.wal_budget_mib;
-        if known.abs_diff(budget) > budget / 8 {
-            *known = budget;
-        }
+        *known = next_budget_mib(*known, budget);
         Ok(())
     }
 
@@ -199,5 +207,17 @@ mod tests {
         let report = tuning.report();
         assert_eq!(report.pending, [("huge_pages".to_owned(), None)].into());
         assert_eq!(report.start_error.as_deref(), Some("no memory"));
+        let huge = tuning.wanted.parameters.clone();
+        tuning.request(Parameters::new());
+        tuning.request(huge);
+        assert_eq!(tuning.report().start_error, None, "a value that is set again is tried again");
+    }
+
+    #[test]
+    fn a_large_budget_follows_a_disk_that_fills() {
+        assert_eq!(
+            [next_budget_mib(351 << 10, 349 << 10), next_budget_mib(2_000, 1_900)],
+            [349 << 10, 2_000]
+        );
     }
 }

@@ -1,12 +1,12 @@
 //! Tracks the acknowledgements of each standby at the primary's end.
 
 use super::batched_feed::{BatchedFeed, FastestVoter};
-use super::learner_delay::LearnerDelay;
+use super::learner_delay::{self, LearnerDelay};
 use super::parser::ReplicationEvent;
 use super::relay::RelayObserver;
 use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
@@ -130,11 +130,13 @@ pub struct Quorum(Mutex<Voters>);
 struct Voters {
     k: usize,
     voters: BTreeMap<ReplicaId, Arc<StandbyAcks>>,
+    /// Further voters, which are fed after these.
+    lagging: BTreeSet<ReplicaId>,
 }
 
 impl Quorum {
-    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<StandbyAcks>>) {
-        *self.0.lock() = Voters { k, voters };
+    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<StandbyAcks>>, lagging: BTreeSet<ReplicaId>) {
+        *self.0.lock() = Voters { k, voters, lagging };
     }
 
     fn counts(&self, replica: ReplicaId) -> bool {
@@ -227,7 +229,9 @@ impl RelayObserver for AckObserver {
             return None;
         }
         let quorum = standby.quorum.upgrade().filter(|quorum| !quorum.counts(standby.replica))?;
-        self.learner_delay.until(shipped, quorum.position(), Instant::now())
+        let is_voter = quorum.0.lock().lagging.contains(&standby.replica);
+        let limit = if is_voter { learner_delay::VOTER_LIMIT } else { learner_delay::LIMIT };
+        self.learner_delay.until(shipped, quorum.position(), limit, Instant::now())
     }
 
     fn read_from_primary(&mut self, bytes: usize) {

@@ -12,7 +12,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the voters may stall before WAL is released.
-const LIMIT: Duration = Duration::from_secs(5);
+pub const LIMIT: Duration = Duration::from_secs(5);
+/// The same for a voter that lags, which is fed like a learner. Commits wait for it meanwhile.
+pub const VOTER_LIMIT: Duration = Duration::from_millis(200);
 
 /// The polling interval. Acknowledgements do not wake a learner's stream, because they are on the commit
 /// path.
@@ -27,7 +29,7 @@ pub struct LearnerDelay {
 
 impl LearnerDelay {
     /// When to check again for WAL that ends at `end`. `None` if it may be sent.
-    pub fn until(&mut self, end: Lsn, quorum: Option<Lsn>, now: Instant) -> Option<Instant> {
+    pub fn until(&mut self, end: Lsn, quorum: Option<Lsn>, limit: Duration, now: Instant) -> Option<Instant> {
         let Some(quorum) = quorum.filter(|quorum| *quorum < end) else {
             self.stuck = None;
             return None;
@@ -37,7 +39,7 @@ impl LearnerDelay {
             _ => now,
         };
         self.stuck = Some((quorum, since));
-        (now < since + LIMIT).then(|| now + POLL_INTERVAL)
+        (now < since + limit).then(|| now + POLL_INTERVAL)
     }
 }
 
@@ -48,19 +50,23 @@ mod tests {
     #[test]
     fn log_waits_for_the_quorum_and_not_for_one_that_is_stuck() {
         let (mut hold, now) = (LearnerDelay::default(), Instant::now());
-        assert_eq!(hold.until(Lsn(10), Some(Lsn(10)), now), None, "the quorum has it");
-        assert_eq!(hold.until(Lsn(11), Some(Lsn(10)), now), Some(now + POLL_INTERVAL));
+        assert_eq!(hold.until(Lsn(10), Some(Lsn(10)), LIMIT, now), None, "the quorum has it");
+        assert_eq!(hold.until(Lsn(11), Some(Lsn(10)), LIMIT, now), Some(now + POLL_INTERVAL));
         let later = now + LIMIT - POLL_INTERVAL;
-        assert_eq!(hold.until(Lsn(12), Some(Lsn(10)), later), Some(later + POLL_INTERVAL));
-        assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), later), Some(later + POLL_INTERVAL), "it goes on");
-        let stuck = later + LIMIT;
-        assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), stuck), None);
-        assert_eq!(hold.until(Lsn(13), Some(Lsn(11)), stuck), None, "and is still stuck");
+        assert_eq!(hold.until(Lsn(12), Some(Lsn(10)), LIMIT, later), Some(later + POLL_INTERVAL));
         assert_eq!(
-            hold.until(Lsn(13), Some(Lsn(12)), stuck),
+            hold.until(Lsn(12), Some(Lsn(11)), LIMIT, later),
+            Some(later + POLL_INTERVAL),
+            "it goes on"
+        );
+        let stuck = later + LIMIT;
+        assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), LIMIT, stuck), None);
+        assert_eq!(hold.until(Lsn(13), Some(Lsn(11)), LIMIT, stuck), None, "and is still stuck");
+        assert_eq!(
+            hold.until(Lsn(13), Some(Lsn(12)), LIMIT, stuck),
             Some(stuck + POLL_INTERVAL),
             "and goes on again"
         );
-        assert_eq!(hold.until(Lsn(13), None, stuck), None, "too few voters stream");
+        assert_eq!(hold.until(Lsn(13), None, LIMIT, stuck), None, "too few voters stream");
     }
 }

@@ -196,7 +196,7 @@ impl AdminStatement for AlterSettings {
         let has_memory = !is_all && changes.iter().any(|(setting, _)| **setting == MEMORY);
         if !parameters.is_empty() || has_memory || has(SettingGroup::Postgres) {
             let is_own_command = owner.scope() == SettingScope::Cluster && has(SettingGroup::Postgres);
-            let mut retries = after.forget_rollbacks(parameters);
+            let mut retries = after.forget_rollbacks(parameters, has_memory);
             retries.push(Command::SetClusterSettings([new_revision(session.context.now_ms())].into()));
             if !is_own_command {
                 session.propose(Command::Batch(retries)).await?;

@@ -154,8 +154,13 @@ impl PartitionMap {
         Command::SetDatabaseFacts { database: database.id, facts: kept.iter().filter_map(fact).collect() }
     }
 
-    /// The commands that forget the rollbacks of values that are no longer wanted, or that were just set again.
-    pub fn forget_rollbacks(&self, changed: &ParameterChanges) -> Vec<Command> {
+    /// The commands that forget the rollbacks of values that are no longer wanted, or that were just set again, by
+    /// themselves or by `memory`.
+    pub fn forget_rollbacks(&self, changed: &ParameterChanges, has_memory: bool) -> Vec<Command> {
+        let mut changed = changed.clone();
+        changed.extend(
+            for_memory(0).into_iter().filter(|_| has_memory).map(|(name, _)| (name.to_owned(), None)),
+        );
         let of = |database: &Database| {
             let is_over =
                 |name: &String| changed.contains_key(name) || !self.rollbacks(database).contains_key(name);
@@ -222,8 +227,8 @@ mod tests {
         set(map, as_facts(&bad)).unwrap();
         map.apply(map.roll_back_parameters(database(map), &change("huge_pages", None), "no")).unwrap();
         assert_eq!(value(map, "huge_pages"), None);
-        assert_eq!(map.forget_rollbacks(&change("work_mem", None)), []);
-        map.apply(Command::Batch(map.forget_rollbacks(&bad))).unwrap();
+        assert_eq!(map.forget_rollbacks(&change("work_mem", None), true), []);
+        map.apply(Command::Batch(map.forget_rollbacks(&bad, false))).unwrap();
         assert_eq!(value(map, "huge_pages").unwrap(), "on");
     }
 }

@@ -66,6 +66,7 @@ pub const FIXED_PARAMETERS: &[(&[&str], &str)] = &[
             "log_rotation_*",
             "log_truncate_on_rotation",
             "log_line_prefix",
+            "log_error_verbosity",
             "syslog_*",
             "lc_messages",
         ],

@@ -192,8 +192,15 @@ impl PrimaryTunnels for Upstreams {
         Upstreams::admit_rewinds(self, database, epoch, rewinders);
     }
 
-    fn set_voters(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
-        Upstreams::set_voters(self, database, voters, k, settled);
+    fn set_voters(
+        &self,
+        database: DatabaseId,
+        voters: &BTreeSet<ReplicaId>,
+        lagging: &BTreeSet<ReplicaId>,
+        k: usize,
+        settled: bool,
+    ) {
+        Upstreams::set_voters(self, database, voters, lagging, k, settled);
     }
 
     async fn cut_all(&self, database: DatabaseId) {

@@ -419,3 +419,41 @@ fn a_change_and_its_event_are_there_together() {
     assert_eq!((world.map.events.len(), told.epoch), (known + 1, world.db().epoch));
     assert_ne!(told.epoch, d.epoch);
 }
+
+#[test]
+fn a_move_keeps_the_old_replica_until_the_new_one_has_replayed() {
+    let mut world = idle();
+    world.lagging.insert(NodeId(4));
+    let id = moving(&mut world);
+    world.run_for(2_000);
+    assert!(world.db().replicas_on(NodeId(2)).all(|old| world.db().current.voters.contains(&old)));
+    assert_eq!(world.operation(id).state, OperationState::Running);
+    world.lagging.clear();
+    world.run_until("moved", |w| w.operation(id).state == OperationState::Done);
+}
+
+#[test]
+fn a_switchover_that_has_waited_checkpoints_again() {
+    let mut world = idle();
+    let id = switching(&mut world);
+    world.run_until("checkpointed", |w| w.progress.checkpointed_ms.is_some());
+    world.lagging.insert(NodeId(3));
+    world.run_for(4_000);
+    assert_eq!(world.db().primary_node(), Some(NodeId(1)));
+    world.lagging.clear();
+    world.run_until("switched", |w| w.operation(id).state == OperationState::Done);
+    assert_eq!(world.steps.iter().filter(|step| **step == OperationStep::Checkpointing).count(), 2);
+}
+
+#[test]
+fn an_election_waits_for_the_primary_while_failover_is_suspended() {
+    let mut world = idle();
+    world.lose_node(1);
+    world.run_until("electing", |w| w.db().primary().is_none());
+    let set = |value: &str| Command::SetClusterSettings([("failover".to_owned(), value.to_owned())].into());
+    world.map.apply(set("suspended")).unwrap();
+    world.run_for(4_000);
+    assert_eq!(world.db().phase.name(), "electing");
+    world.map.apply(set("")).unwrap();
+    world.run_until("open", World::is_open);
+}

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub unheard: BTreeSet<ReplicaId>,
     /// Replicas that replay their log after a crash.
     pub recovering: BTreeSet<ReplicaId>,
+    /// Nodes whose standbys have an hour of WAL to replay.
+    pub lagging: BTreeSet<NodeId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// Nodes without room even for a promise or a configuration file.
@@ -99,6 +101,7 @@ impl World {
             steps: Vec::new(),
             rewinds: true,
             unheard: BTreeSet::new(),
+            lagging: BTreeSet::new(),
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
             unwritable: BTreeSet::new(),
@@ -234,7 +237,15 @@ impl World {
                 socket: String::new(),
                 sessions: 0,
                 size_bytes: 0,
-                details: Default::default(),
+                details: match self.lagging.contains(&node) {
+                    true => ReplicaDetails {
+                        replay_lag_ms: 3_600_000,
+                        replay_lag_bytes: 3_600 << 20,
+                        replay_rate: 1 << 20,
+                        ..Default::default()
+                    },
+                    false => Default::default(),
+                },
             };
             let unhealthy_since_ms = self.unwell_since.get(id).copied();
             let latest = LastReport { report, at_ms: self.now, unhealthy_since_ms, last_open_term: None };

@@ -14,6 +14,7 @@ use super::segment_size::segments;
 use super::{Inner, PostmasterState, no_links, wal};
 use crate::tunnel::WalSource;
 use quorate_model::{Lsn, Timeline};
+use rustix::process::Signal;
 use segment_writer::SegmentWriter;
 use std::convert::Infallible;
 use std::io;
@@ -23,6 +24,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use stream::NeedsRestart;
 use tokio::time::{sleep, timeout};
 
 const WHAT: &str = "receiving WAL";
@@ -93,10 +95,13 @@ impl Inner {
                 &inner.backlog.known,
                 &mut wait_for_renames,
             );
-            let streamed = stream::run(connection, &inner.replica.standby_name(), timeline, end, &mut writer);
-            streamed
-                .and(writer.flush().map(drop))
-                .map_err(InstanceError::file("receiving WAL into", &directory))
+            let (slot, restarted_for) = (inner.replica.standby_name(), *inner.backlog.restarted_for.lock());
+            let streamed = stream::run(connection, &slot, (timeline, end), restarted_for, &mut writer);
+            let NeedsRestart(timeline) = writer.flush().and(streamed).map_err(InstanceError::file("receiving WAL into", &directory))?;
+            tracing::warn!(replica = %inner.replica, %timeline, "restarting a standby that may follow an abandoned timeline");
+            *inner.backlog.restarted_for.lock() = timeline;
+            inner.postmaster.lock().iter().for_each(|postmaster| { postmaster.signal(Signal::QUIT); });
+            Ok(())
         })
         .await
     }

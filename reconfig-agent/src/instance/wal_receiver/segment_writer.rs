@@ -1,9 +1,9 @@
 //! Writes received WAL into `pg_wal`, beside a running standby. Everything here blocks.
 
 use crate::instance::backlog::KnownWal;
-use crate::instance::no_links;
 use crate::instance::user::OsUser;
 use crate::instance::wal::{self, Segments};
+use crate::instance::{DiskSpace, no_links};
 use parking_lot::Mutex;
 use quorate_model::{Lsn, Timeline};
 use rustix::fs::{AtFlags, Mode, OFlags};
@@ -113,6 +113,7 @@ impl<'a> SegmentWriter<'a> {
         let name = self.log.name(timeline, at);
         if self.open.as_ref().is_none_or(|(open, _)| *open != name) {
             self.flush()?;
+            DiskSpace::check_room_for_wal(self.directory)?;
             self.create(&name, &[], Some(self.segment_bytes()))?;
             (self.wait_for_renames)()?;
             let file = no_links::open_to_write(&self.directory.join(&name))?;

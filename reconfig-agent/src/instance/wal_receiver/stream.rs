@@ -12,33 +12,43 @@ use std::os::unix::net::UnixStream;
 const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Streams from the segment of `end` on, until the connection fails.
+/// Recovery may be aimed at an abandoned timeline. It would then never follow this one, and a promotion would lose what
+/// the daemon has acknowledged of it. Only a start aims it at the newest again.
+pub struct NeedsRestart(pub Timeline);
+
+/// Streams from the segment of `end` on, until the connection fails. `restarted_for` is the newest timeline for which
+/// this has returned [`NeedsRestart`].
 pub fn run(
     connection: UnixStream,
     slot: &str,
-    mut timeline: Timeline,
-    end: Lsn,
+    (mut timeline, end): (Timeline, Lsn),
+    restarted_for: Timeline,
     writer: &mut SegmentWriter<'_>,
-) -> io::Result<()> {
+) -> io::Result<NeedsRestart> {
     let mut primary =
         Walsender { input: BufReader::with_capacity(BUFFER_BYTES, connection), body: Vec::new() };
     primary.last_row()?;
     let current = String::from_utf8_lossy(&primary.column("IDENTIFY_SYSTEM", 1)?).parse().map(Timeline);
     let current = current.map_err(io::Error::other)?;
-    let mut history = Vec::new();
-    // Recovery looks for timelines by counting up, so it needs those of abandoned promotions too.
-    for next in (timeline.0 + 1..=current.0).map(Timeline) {
+    let mut forks = Vec::new();
+    // Recovery looks for timelines by counting up, so it needs those of abandoned promotions too, and those last.
+    for next in (timeline.0 + 1..=current.0).rev().map(Timeline) {
         if next == current || !writer.has_history(next) {
-            history = primary.column(&format!("TIMELINE_HISTORY {}", next.0), 1)?;
+            let history = primary.column(&format!("TIMELINE_HISTORY {}", next.0), 1)?;
             writer.write_history(next, &history)?;
+            if next == current {
+                forks = wal::parse_history(&String::from_utf8_lossy(&history)).unwrap_or_default();
+            }
         }
     }
-    let mut forks = wal::parse_history(&String::from_utf8_lossy(&history)).unwrap_or_default();
     forks.retain(|(ancestor, _)| *ancestor >= timeline);
     let continues =
         forks.first().map_or(timeline == current, |(first, left_at)| *first == timeline && end <= *left_at);
     if !continues {
         return Err(io::Error::other("the primary's history does not continue this WAL"));
+    }
+    if restarted_for < current && has_abandoned(timeline, &forks, current) {
+        return Ok(NeedsRestart(current));
     }
     // The first message also tells the tunnel, and the primary, how far the standby is.
     let mut from = Lsn(end.0 - writer.log.offset(end));
@@ -50,6 +60,11 @@ pub fn run(
         (timeline, from) = (next, *left_at);
     }
     Err(io::Error::other("the primary has ended the stream"))
+}
+
+/// Whether a timeline between `from` and `current` is no ancestor of `current`.
+fn has_abandoned(from: Timeline, ancestors: &[(Timeline, Lsn)], current: Timeline) -> bool {
+    (from.0..current.0).any(|number| ancestors.iter().all(|(ancestor, _)| ancestor.0 != number))
 }
 
 struct Walsender {
@@ -153,5 +168,19 @@ impl Walsender {
         [flushed.0, flushed.0, 0, 0].into_iter().for_each(|field| update.put_u64(field));
         update.push(0);
         self.send(b'd', &update)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeline_that_the_history_skips_is_abandoned() {
+        let of = |ancestors: &[u32], current| {
+            let ancestors = Vec::from_iter(ancestors.iter().map(|number| (Timeline(*number), Lsn(0))));
+            has_abandoned(Timeline(1), &ancestors, Timeline(current))
+        };
+        assert_eq!([of(&[], 1), of(&[1], 2), of(&[1, 2], 3), of(&[1], 3)], [false, false, false, true]);
     }
 }

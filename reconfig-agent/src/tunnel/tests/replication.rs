@@ -226,7 +226,7 @@ async fn a_learner_is_held_back_to_what_a_voter_has() {
     let downstream = pair.nodes.downstream_of(VOTER, &host, owner());
     downstream.attach(route(1));
     let receiver = Receiver::start(&pair, &host);
-    upstreams.set_voters(DATABASE, &[VOTER].into(), 1, true);
+    upstreams.set_voters(DATABASE, &[VOTER].into(), &[].into(), 1, true);
     let insert = async || {
         pair.primary.ask("INSERT INTO kept SELECT FROM generate_series(1, 2000)").await;
         pair.flush_lsn().await

@@ -57,6 +57,8 @@ struct Served {
 #[derive(Default, PartialEq, Eq)]
 struct Voting {
     voters: BTreeSet<ReplicaId>,
+    /// Further voters, which get their WAL after those.
+    lagging: BTreeSet<ReplicaId>,
     k: usize,
     /// No change of voters is in progress.
     settled: bool,
@@ -138,13 +140,20 @@ impl Upstreams {
         served.rewinders = rewinders;
     }
 
-    /// Sets the voters, of which a commit needs `k`. Other replicas get only WAL that `k` voters have
+    /// Sets the voters, of which a commit needs `k`. Other replicas, and the `lagging` voters, get only WAL that `k` voters have
     /// (`learner_delay`). `settled` means that no change of voters is in progress, which allows
     /// `batched_feed`.
-    pub fn set_voters(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
+    pub fn set_voters(
+        &self,
+        database: DatabaseId,
+        voters: &BTreeSet<ReplicaId>,
+        lagging: &BTreeSet<ReplicaId>,
+        k: usize,
+        settled: bool,
+    ) {
         let mut served = self.served.lock();
         let Some(served) = served.get_mut(&database) else { return };
-        let voting = Voting { voters: voters.clone(), k, settled };
+        let voting = Voting { voters: voters - lagging, lagging: lagging.clone(), k, settled };
         if voting != served.voting {
             for (replica, standby) in &served.standbys {
                 standby.set_batched(voting.is_batched(*replica));
@@ -321,9 +330,13 @@ impl Served {
 
     /// Passes on the voters that have had a stream in this term.
     fn update_quorum(&self) {
-        let Voting { voters, k, .. } = &self.voting;
+        let Voting { voters, lagging, k, .. } = &self.voting;
         let known = self.standbys.iter().filter(|(replica, _)| voters.contains(replica));
-        self.quorum.set(*k, known.map(|(replica, standby)| (*replica, standby.clone())).collect());
+        self.quorum.set(
+            *k,
+            known.map(|(replica, standby)| (*replica, standby.clone())).collect(),
+            lagging.clone(),
+        );
     }
 
     /// Cuts the matching streams under the lock, so that a concurrent cut cannot return while they are open.
