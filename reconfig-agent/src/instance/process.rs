@@ -295,6 +295,9 @@ pub async fn stop(
     const KILL_GRACE: Duration = Duration::from_secs(10);
     let running = inner.postmaster.lock().clone();
     let Some(postmaster) = running else {
+        // One that has just ended by itself counts as live until its log has been read.
+        let mut process = inner.process.subscribe();
+        let _ = tokio::time::timeout(KILL_GRACE, process.wait_for(|state| !state.is_live())).await;
         inner.backlog.forget().await;
         inner.process.send_if_modified(|state| {
             let changed = matches!(state, PostmasterState::Exited { .. });

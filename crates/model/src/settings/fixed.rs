@@ -27,7 +27,17 @@ pub const FIXED_PARAMETERS: &[(&[&str], &str)] = &[
         ],
         "replication and failover depend on it",
     ),
-    (&["archive_*", "restore_command"], "Quorate archives WAL itself, by the setting archive"),
+    (
+        &[
+            "archive_mode",
+            "archive_command",
+            "archive_library",
+            "archive_timeout",
+            "archive_cleanup_command",
+            "restore_command",
+        ],
+        "Quorate archives WAL itself, by the setting archive",
+    ),
     (
         &[
             "listen_addresses",

@@ -441,8 +441,10 @@ fn a_switchover_that_has_waited_checkpoints_again() {
     world.run_for(4_000);
     assert_eq!(world.db().primary_node(), Some(NodeId(1)));
     world.lagging.clear();
+    let first = world.progress.checkpointed_ms;
+    world.run_until("checkpointed again", |w| w.progress.checkpointed_ms > first);
+    assert_eq!(world.db().primary_node(), Some(NodeId(1)));
     world.run_until("switched", |w| w.operation(id).state == OperationState::Done);
-    assert_eq!(world.steps.iter().filter(|step| **step == OperationStep::Checkpointing).count(), 2);
 }
 
 #[test]
