@@ -24,6 +24,13 @@ pub async fn psql(url: &str, input: &str, limit: Duration) -> anyhow::Result<Pro
     run(command, input, limit).await
 }
 
+/// Runs a command of `quorate` against one admin port.
+pub async fn quorate(admin_port: u16, line: &str, limit: Duration) -> anyhow::Result<ProgramOutput> {
+    let mut command = Command::new(binaries::quorate()?);
+    command.args(line.split(' ')).env("QUORATE_URL", crate::AdminClient::endpoint(admin_port).url());
+    run(command, "", limit).await
+}
+
 /// Removes the `PG*` variables, so that the developer's environment cannot affect a test.
 pub fn without_defaults(command: &mut Command) {
     for (name, _) in std::env::vars_os() {

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod cluster_settings;
 pub mod containers;
 pub mod copies;
+pub mod damage;
 pub mod disks;
 pub mod document;
 pub mod driver;

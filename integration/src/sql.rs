@@ -40,8 +40,10 @@ impl Endpoint {
     }
 
     pub fn url(&self) -> String {
-        let Endpoint { host, port, user, password, database, .. } = self;
-        format!("postgresql://{user}:{password}@{host}:{port}/{database}")
+        let Endpoint { host, port, user, password, database, others } = self;
+        let writable = if others.is_empty() { "" } else { "?target_session_attrs=read-write" };
+        let others = String::from_iter(others.iter().map(|port| format!(",{host}:{port}")));
+        format!("postgresql://{user}:{password}@{host}:{port}{others}/{database}{writable}")
     }
 
     pub fn with_database(&self, database: &str) -> Self {

@@ -100,6 +100,12 @@ tests:
       - { expr: 'count(ALERTS{alertname="QuorateNoNodeServes",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
   - interval: 1m
     input_series:
+      - { series: 'quorate_database_damaged_replicas{job="q",server="s",database="d"}', values: 0x50 1 0x10 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateReplicaDamaged",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateReplicaDamaged",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
       - { series: 'quorate_replica_replay_lag_seconds{job="q",server="s",database="d",node="n"}', values: 15x30 45x30 }
       - { series: 'quorate_database_recovery_time_seconds{job="q",server="s",database="d"}', values: 30x61 }
     promql_expr_test:

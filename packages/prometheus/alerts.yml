@@ -101,6 +101,12 @@ groups:
         annotations:
           summary: "{{ $labels.server }}.{{ $labels.database }} has transaction ids older than a billion"
           action: "End old transactions, and VACUUM FREEZE"
+      - alert: QuorateReplicaDamaged
+        expr: max by (job, server, database) (max_over_time(quorate_database_damaged_replicas[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica of {{ $labels.server }}.{{ $labels.database }} is or was just damaged"
+          action: "quorate events; check that node's disk"
       - alert: QuorateReplayBehind
         expr: >-
           max by (job, server, database) (quorate_replica_replay_lag_seconds)

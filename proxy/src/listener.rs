@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -40,6 +40,7 @@ pub struct Proxy {
     address: SocketAddr,
     shared: Arc<ProxyContext>,
     threads: Vec<JoinHandle<()>>,
+    runtimes: Vec<(String, Handle)>,
 }
 
 impl Proxy {
@@ -63,11 +64,13 @@ impl Proxy {
         }
         peers.register_stream(StreamKind::Gate, Arc::new(GateServer { node, gates: Arc::clone(&gates) }));
         let shared = build_context(config, map, peers, gates, admission, stop);
-        let mut threads = Vec::new();
+        let (mut threads, mut runtimes) = (Vec::new(), Vec::new());
         for (number, listener) in listeners.into_iter().enumerate() {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let shared = Arc::clone(&shared);
-            let thread = std::thread::Builder::new().name(format!("proxy-{number}"));
+            let name = format!("proxy-{number}");
+            runtimes.push((name.clone(), runtime.handle().clone()));
+            let thread = std::thread::Builder::new().name(name);
             threads.push(thread.spawn(move || {
                 priority::begin_worker();
                 set_worker(number);
@@ -77,7 +80,12 @@ impl Proxy {
             })?);
         }
         tracing::info!(%node, %address, workers = threads.len(), "client port open");
-        Ok(Proxy { address, shared, threads })
+        Ok(Proxy { address, shared, threads, runtimes })
+    }
+
+    /// Each with the name of its thread.
+    pub fn runtimes(&self) -> &[(String, Handle)] {
+        &self.runtimes
     }
 
     /// The bound address, with the actual port if port 0 was configured.

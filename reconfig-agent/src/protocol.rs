@@ -2,14 +2,16 @@
 
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Order, OrderError, OrderReply};
+use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_model::{
-    Capacity, CapacityGoal, DiskReport, Epoch, Extensible, NodeId, PartitionMap, ReplicaDetails, ReplicaId,
-    ReplicaReport,
+    Capacity, CapacityGoal, DiskReport, Epoch, Extensible, Lsn, NodeId, PartitionMap, ReplicaDetails,
+    ReplicaId, ReplicaReport,
 };
 use quorate_transport::{PeerNetwork, RpcError, Service, decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,6 +36,27 @@ pub enum AgentRequest {
     ApplyCapacity(CapacityOrder),
     /// Between two pushes: the reports that are news. Since 0.6.
     PushNews(Vec<ReplicaReport>),
+    /// From a primary to a replica, which first replays the WAL before `after`. Since 0.9.
+    Scrub { replica: ReplicaId, after: Lsn, request: ScrubRequest },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ScrubRequest {
+    List,
+    Read(Vec<(RelationFile, Range<u32>)>),
+    Checkpoint,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ScrubReply {
+    /// Each with its pages.
+    Files(Vec<(RelationFile, u32)>),
+    /// Every change before `redo` was in the files.
+    Pages {
+        redo: Lsn,
+        pieces: Vec<PagesRead>,
+    },
+    Done,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,6 +68,7 @@ pub enum AgentResponse {
     Disks(Vec<DiskReport>),
     Capacities(Vec<CapacityReport>),
     CapacityApplied(Result<(), String>),
+    Scrubbed(Result<ScrubReply, String>),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

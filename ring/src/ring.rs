@@ -15,7 +15,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +29,7 @@ const MAX_PROBES: usize = 64;
 pub struct Ring {
     shared: Arc<RingShared>,
     probes: mpsc::Sender<NodeId>,
+    runtime: Option<Handle>,
 }
 
 impl Ring {
@@ -60,15 +61,20 @@ impl Ring {
                 Ok((runtime, udp)) => {
                     let driver = Driver::new(config, udp, ThisMachine, leases, event_tx, of_thread);
                     // The send fails if the caller cancelled the start.
-                    if started_tx.send(Ok(())).is_ok() {
+                    if started_tx.send(Ok(runtime.handle().clone())).is_ok() {
                         runtime.block_on(driver.run(doubt_rx, stop));
                     }
                 }
                 Err(error) => drop(started_tx.send(Err(error))),
             }
         })?;
-        started.await.map_err(io::Error::other)??;
-        Ok((Ring { shared, probes }, events))
+        let runtime = Some(started.await.map_err(io::Error::other)??);
+        Ok((Ring { shared, probes, runtime }, events))
+    }
+
+    /// That of its own thread, if it has one.
+    pub fn runtime(&self) -> Option<Handle> {
+        self.runtime.clone()
     }
 
     /// Creates a ring on any datagram transport. The caller runs the returned future.
@@ -83,7 +89,7 @@ impl Ring {
         let (probes, doubt_rx) = mpsc::channel(MAX_PROBES);
         let shared = Arc::new(RingShared::default());
         let driver = Driver::new(config, datagrams, ThisMachine, leases, event_tx, Arc::clone(&shared));
-        Ok((Ring { shared, probes }, events, driver.run(doubt_rx, stop)))
+        Ok((Ring { shared, probes, runtime: None }, events, driver.run(doubt_rx, stop)))
     }
 
     /// The whole ring as this node sees it.

@@ -54,12 +54,13 @@ pub enum Resource {
     TransactionLog,
     TransactionLocks,
     SessionMemory,
-    /// Since 0.9.
+    /// Since 0.9, like the next.
     ReplayLag,
+    TransactionIds,
 }
 
 impl Resource {
-    pub const ALL: [Resource; 17] = [
+    pub const ALL: [Resource; 18] = [
         Resource::DataSpace,
         Resource::LogSpace,
         Resource::LogWriteDelay,
@@ -77,6 +78,7 @@ impl Resource {
         Resource::TransactionLocks,
         Resource::SessionMemory,
         Resource::ReplayLag,
+        Resource::TransactionIds,
     ];
 
     /// The term of an objective that caps it. `None` for what only the machine has.
@@ -87,6 +89,7 @@ impl Resource {
             | Resource::LogWriteDelay
             | Resource::DataReadDelay
             | Resource::ReplayLag
+            | Resource::TransactionIds
             | Resource::Memory => {
                 return None;
             }
@@ -123,6 +126,7 @@ impl Resource {
             Resource::TransactionLocks => "transaction-locks",
             Resource::SessionMemory => "session-memory",
             Resource::ReplayLag => "replay-lag",
+            Resource::TransactionIds => "transaction-ids",
         }
     }
 
@@ -130,7 +134,10 @@ impl Resource {
     fn index(self) -> u32 {
         match self {
             Resource::DataSpace => 0,
-            Resource::LogSpace | Resource::TransactionAge | Resource::TransactionLog => 1,
+            Resource::LogSpace
+            | Resource::TransactionAge
+            | Resource::TransactionLog
+            | Resource::TransactionIds => 1,
             Resource::LogWriteDelay | Resource::LogRate | Resource::ReplayLag => 2,
             Resource::DataReadDelay | Resource::OutputRate => 3,
             Resource::Cpu => 4,
@@ -159,9 +166,11 @@ impl Resource {
             | Resource::Memory
             | Resource::SessionMemory
             | Resource::TransactionLog => Unit::Bytes,
-            Resource::Workers | Resource::Sessions | Resource::Logins | Resource::TransactionLocks => {
-                Unit::Count
-            }
+            Resource::Workers
+            | Resource::Sessions
+            | Resource::Logins
+            | Resource::TransactionLocks
+            | Resource::TransactionIds => Unit::Count,
             Resource::TransactionAge => Unit::Milliseconds,
         }
     }
@@ -180,6 +189,7 @@ impl Resource {
             | Resource::Cpu
             | Resource::LogRate
             | Resource::ReplayLag
+            | Resource::TransactionIds
             | Resource::OutputRate => "53000",
         }
     }
@@ -187,12 +197,14 @@ impl Resource {
     /// The mode in which the cycle puts a database.
     pub fn mode(self, level: Level) -> Mode {
         match (self, level) {
-            (Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay, Level::Soft) => {
-                Mode::NoInsertUpdate
-            }
-            (Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay, Level::Hard) => {
-                Mode::NoWrites
-            }
+            (
+                Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay | Resource::TransactionIds,
+                Level::Soft,
+            ) => Mode::NoInsertUpdate,
+            (
+                Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay | Resource::TransactionIds,
+                Level::Hard,
+            ) => Mode::NoWrites,
             (Resource::DataReadDelay | Resource::Cpu, Level::Hard) => Mode::Nothing,
             (Resource::DatabaseSize, Level::Hard) => Mode::NoInsertUpdate,
             _ => Mode::None,

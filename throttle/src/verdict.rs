@@ -116,6 +116,9 @@ impl Verdict {
                     "writes of {database} are slowed to {share} of WAL: its replica on {node} cannot keep up"
                 )
             }
+            Resource::TransactionIds => {
+                format!("{database} is throttled: its transaction ids are running out")
+            }
             Resource::OutputRate => format!("results of {database} are slowed to {share}"),
             Resource::TransactionAge => format!("a transaction of {database} was open for more than {share}"),
             Resource::TransactionLog => format!("a transaction of {database} wrote more than {share} of log"),
@@ -137,6 +140,7 @@ impl Verdict {
             Resource::DataSpace if self.mode == Mode::NoInsertUpdate => {
                 " DELETE, TRUNCATE, DROP and VACUUM still work."
             }
+            Resource::TransactionIds => " Writes resume when old transactions have ended and VACUUM has run.",
             Resource::Sessions => " Close idle connections.",
             Resource::Logins => " Keep connections open instead of making new ones.",
             Resource::TransactionAge | Resource::TransactionLog | Resource::TransactionLocks => {

@@ -12,6 +12,9 @@ const MAX_CLOCK_OFFSET_MS: u64 = 2_000;
 const MAX_FLUSH_MS: u64 = 50;
 /// Docker's default of 64 MB is too little for one parallel hash join.
 const MIN_SHARED_MEMORY: u64 = 256 << 20;
+/// The node fact with a digest of its cluster key.
+pub const KEY_FACT: &str = "cluster_key";
+pub const BACKUPS_HINT: &str = "ALTER CLUSTER SET archive = '…' sets them up.";
 /// Findings of one check that are told.
 const MAX_FINDINGS: usize = 20;
 
@@ -32,6 +35,10 @@ pub struct NodeFindings {
     /// Whose datagrams each has received.
     pub arrivals: BTreeMap<NodeId, BTreeSet<NodeId>>,
     pub throttles: BTreeMap<NodeId, ThrottleReport>,
+    /// Why no majority confirms the map, if none does.
+    pub map_fault: Option<String>,
+    /// The degraded and critical databases, each with its state and detail.
+    pub unwell: Vec<String>,
 }
 
 struct Check {
@@ -63,9 +70,10 @@ fn warning(name: &'static str, hint: &'static str) -> Check {
 }
 
 pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
-    let silent = map.nodes.values().filter(|node| !found.examinations.contains_key(&node.id));
+    let members = || map.nodes.values().filter(|node| !map.roster.removed.contains(&node.id));
+    let silent = members().filter(|node| !found.examinations.contains_key(&node.id));
     let nodes = failed("nodes", "Start it. The other checks leave it out.").evaluate(
-        format!("all {} answer", map.nodes.len()),
+        format!("all {} answer", members().count()),
         silent.map(|node| format!("{} does not answer", node.name)).collect(),
     );
     let warnings = map.nodes.values().flat_map(|node| {
@@ -73,10 +81,42 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     });
     let access = warning("access", "See the manual's page on access.")
         .evaluate("no known fault".to_owned(), warnings.collect());
-    [nodes, ports(map, found), clocks(map, found), machines(map, found), versions(map, found), access]
-        .into_iter()
-        .flatten()
-        .collect()
+    let majority = failed("map", "quorate status names the next step.")
+        .evaluate("a majority confirms it".to_owned(), found.map_fault.iter().cloned().collect());
+    let databases = failed("databases", "quorate status follows them.")
+        .evaluate("no known fault".to_owned(), found.unwell.clone());
+    let backups = warning("backups", BACKUPS_HINT)
+        .evaluate("every database has an archive".to_owned(), lack_of_backups(map).into_iter().collect());
+    let key = alike(
+        map,
+        failed("key", "Copy one node's cluster.key to all, and restart those that had another."),
+        &|node| Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?)),
+    );
+    [
+        nodes,
+        ports(map, found),
+        clocks(map, found),
+        machines(map, found),
+        versions(map, found),
+        access,
+        key,
+        majority,
+        databases,
+        backups,
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+pub fn lack_of_backups(map: &PartitionMap) -> Option<String> {
+    let mut without =
+        map.databases.values().filter(|database| map.archive_policy(database).address.is_none());
+    let first = map.full_name(without.next()?);
+    Some(match without.count() {
+        0 => format!("{first} has no backups"),
+        more => format!("{first} and {more} more have no backups"),
+    })
 }
 
 fn ports(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
@@ -141,31 +181,34 @@ fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     [flush, shared, groups].into_iter().flatten().collect()
 }
 
-fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
-    let alike = |check: Check, of: &dyn Fn(NodeId) -> Option<String>| {
-        let mut nodes = BTreeMap::<String, Vec<String>>::new();
-        for node in map.nodes.values() {
-            of(node.id)
-                .into_iter()
-                .for_each(|version| nodes.entry(version).or_default().push(node.name.clone()));
-        }
-        let some = |names: &[String]| {
-            names[..names.len().min(5)].join(", ") + if names.len() > 5 { ", …" } else { "" }
-        };
-        let differing = nodes
-            .iter()
-            .filter(|_| nodes.len() > 1)
-            .map(|(version, names)| format!("{version} on {}", some(names)));
-        check.evaluate(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
+/// Has a finding for each value, if the nodes differ.
+fn alike(map: &PartitionMap, check: Check, of: &dyn Fn(NodeId) -> Option<String>) -> Vec<CheckResult> {
+    let mut nodes = BTreeMap::<String, Vec<String>>::new();
+    for node in map.nodes.values() {
+        of(node.id).into_iter().for_each(|version| nodes.entry(version).or_default().push(node.name.clone()));
+    }
+    let some = |names: &[String]| {
+        names[..names.len().min(5)].join(", ") + if names.len() > 5 { ", …" } else { "" }
     };
+    let differing = nodes
+        .iter()
+        .filter(|_| nodes.len() > 1)
+        .map(|(version, names)| format!("{version} on {}", some(names)));
+    check.evaluate(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
+}
+
+fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     let collations = |node| {
         let of_majors =
             map.installed_majors(node)?.into_iter().filter_map(|major| map.node_collations(node, major));
         Some(Vec::from_iter(BTreeSet::from_iter(of_majors)).join("; "))
     };
     [
-        alike(warning("quorate", "Finish the upgrade."), &|node| Some(map.nodes.get(&node)?.version.clone())),
+        alike(map, warning("quorate", "Finish the upgrade."), &|node| {
+            Some(map.nodes.get(&node)?.version.clone())
+        }),
         alike(
+            map,
             warning(
                 "postgres",
                 "Install the same everywhere; quorate upgrade --postgres restarts the nodes.",
@@ -173,6 +216,7 @@ fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
             &|node| Some(found.examinations.get(&node)?.postgres.clone()),
         ),
         alike(
+            map,
             warning("collations", "Indexes of text may be wrong after a failover. See SHOW DATABASES."),
             &collations,
         ),

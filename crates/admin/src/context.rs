@@ -44,6 +44,8 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport>;
     /// Which nodes answer within a short deadline.
     async fn reachability(&self) -> Reachability;
+    /// See [`quorate_partition_map::MapHandle::recover`].
+    async fn recover_map(&self, lost: BTreeSet<NodeId>) -> Result<(), MapError>;
     /// The nodes that answer and have the authority's key.
     async fn signers(&self) -> BTreeSet<NodeId>;
     /// A new token with the addresses of some nodes. It is not valid until the map has it.

@@ -6,7 +6,7 @@
 
 mod audit;
 pub mod auth;
-mod checks;
+pub mod checks;
 pub mod context;
 pub mod execute;
 pub mod fleet;

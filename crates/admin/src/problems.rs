@@ -9,7 +9,7 @@ use quorate_model::backups::ArchiveRecord;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
     Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
-    ReplicaReport, ReplicaState, SettingOwner,
+    ReplicaReport, ReplicaState, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
@@ -23,7 +23,7 @@ pub enum Severity {
     /// Worth knowing, like a drain.
     Note,
     Degraded,
-    /// Something cannot be written.
+    /// Something cannot be written, or has no sound replica.
     Critical,
 }
 
@@ -84,6 +84,13 @@ pub struct ClusterSurvey<'a> {
 impl ClusterSurvey<'_> {
     pub fn of_node(&self, node: &NodeRecord) -> Vec<Complaint> {
         let (map, id, mut all) = (self.map, node.id, Vec::new());
+        if map.roster.removed.contains(&id) {
+            return vec![complaint(
+                Severity::Note,
+                "shut out",
+                "it is forgotten when its replicas are replaced or dropped",
+            )];
+        }
         let seen = self.ring.iter().find(|row| row.node == id);
         let is_suspect = seen.is_some_and(|row| row.state != "alive");
         match self.disks.get(&id) {
@@ -149,6 +156,10 @@ impl ClusterSurvey<'_> {
         if matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Switching { .. }) {
             return Some(complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default()));
         }
+        let (wraparound, damage) = (self.wraparound(database), self.damage(database));
+        if let Some(grave) = wraparound.iter().chain(&damage).find(|of| of.severity == Severity::Critical) {
+            return Some(grave.clone());
+        }
         let gate =
             database.primary().and_then(|primary| self.reports.get(&primary)).map(|report| report.gate);
         if !matches!(gate, Some(GateReport::Open(term)) if term.same_term(database.epoch)) {
@@ -166,8 +177,14 @@ impl ClusterSurvey<'_> {
                 if verdict.mode < Mode::NoWrites { Severity::Degraded } else { Severity::Critical };
             return Some(complaint(severity, "throttled", verdict.message()));
         }
+        if damage.is_some() {
+            return damage;
+        }
         if self.working_copies(database) < database.copies as usize {
             return Some(complaint(Severity::Degraded, "open", self.missing_copies(database)));
+        }
+        if wraparound.is_some() {
+            return wraparound;
         }
         if let Some((_, detail)) =
             self.map.backups.written(database.id).and_then(|record| of_archive(database, record))
@@ -180,11 +197,57 @@ impl ClusterSurvey<'_> {
         let copying = database.learners().find_map(|id| self.reports.get(&id)?.progress());
         let doing =
             doing.map(|doing| doing + &copying.map(|progress| format!("; {progress}")).unwrap_or_default());
-        let rolled_back = self.map.rollbacks(database).into_keys().next();
+        let rolled_back =
+            self.map.rollbacks(database).into_keys().reduce(|all, name| format!("{all}, {name}"));
         let notes = doing
             .or(rolled_back.map(|name| format!("a change of {name} was rolled back; see SHOW PARAMETERS")))
             .or(self.own_suspension(database).then(|| SUSPENDED.to_owned()));
         notes.map(|note| complaint(Severity::Note, "open", note))
+    }
+
+    fn wraparound(&self, database: &Database) -> Option<Complaint> {
+        let near = database.copies().find_map(|id| self.reports.get(&id)?.details.wraparound.as_ref())?;
+        let severity =
+            if near.ids_left < Wraparound::SOFT_LIMIT { Severity::Critical } else { Severity::Degraded };
+        let end = near.blocker.as_ref().map(|blocker| format!("end {blocker}, then ")).unwrap_or_default();
+        let detail = format!(
+            "{} million transaction ids are left; {end}run VACUUM; see GRANT SUPERUSER",
+            near.ids_left / 1_000_000
+        );
+        Some(complaint(severity, "wraparound", detail))
+    }
+
+    fn damage(&self, database: &Database) -> Option<Complaint> {
+        let (map, replica) = (self.map, self.map.damaged(database).next()?);
+        let (damage, node) = (map.damage(database, replica)?, map.name_of(database.node_of(replica)?));
+        if database.current.members().all(|id| map.is_damaged(database, id)) {
+            let next = "restore a backup, or drop what is damaged and run CHECK DATABASE";
+            return Some(complaint(
+                Severity::Critical,
+                "damaged",
+                format!("no replica is sound; on {node}, {}; {next}", damage.reason),
+            ));
+        }
+        let sound = database
+            .current
+            .members()
+            .filter(|id| !map.is_damaged(database, *id) && self.works(database, *id));
+        let step = match database.learners().find_map(|id| self.reports.get(&id)?.progress()) {
+            Some(progress) => progress,
+            None if map.is_damaged(database, database.current.primary)
+                && map.is_failover_suspended(SettingOwner::Database(database)) =>
+            {
+                SUSPENDED.to_owned()
+            }
+            None if sound.count() < 2 => "that needs two other replicas that run".to_owned(),
+            None => "it has begun".to_owned(),
+        };
+        let state = if damage.is_requested { "rebuilding" } else { "damaged" };
+        Some(complaint(
+            Severity::Degraded,
+            state,
+            format!("a rebuild of the copy on {node} ({}): {step}", damage.reason),
+        ))
     }
 
     /// Whether its failover is suspended, and not that of the whole cluster.

@@ -1,6 +1,7 @@
 //! Which nodes answer. The log, `/healthz`, the admin port and systemd all say it in these words.
 
 use quorate_model::NodeId;
+use quorate_partition_map::MapCopy;
 use std::collections::{BTreeMap, BTreeSet};
 
 // Their names in release 0.8.
@@ -16,6 +17,7 @@ pub struct Reachability {
     pub answering: BTreeSet<NodeId>,
     /// The voters of the partition map; empty if this node has never seen them.
     pub voters: BTreeSet<NodeId>,
+    pub copies: BTreeMap<NodeId, MapCopy>,
 }
 
 impl Reachability {
@@ -28,10 +30,17 @@ impl Reachability {
         }
         let all: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
         let voters = if self.voters.is_empty() { &all } else { &self.voters };
-        if 2 * (voters & &self.answering).len() > voters.len() {
+        let emptied = self.emptied_voters();
+        if 2 * (&(voters & &self.answering) - &emptied).len() > voters.len() {
             return None;
         }
-        let missing = &all - &self.answering;
+        if self.is_map_lost() {
+            return Some(format!(
+                "waiting for a majority: the cluster map is lost on {}",
+                self.names(&emptied)
+            ));
+        }
+        let missing = &(&all - &self.answering) | &emptied;
         let which =
             if *voters == all { String::new() } else { format!(" (the voters are {})", self.names(voters)) };
         Some(format!(
@@ -40,6 +49,36 @@ impl Reachability {
             all.len(),
             self.names(&missing)
         ))
+    }
+
+    /// Those that answer and have no usable copy of a map that exists.
+    fn emptied_voters(&self) -> BTreeSet<NodeId> {
+        let exists = self.copies.values().any(|copy| copy.last.is_some_and(|(_, index)| index > 0));
+        let is_emptied = |node: &NodeId| exists && self.copies.get(node).is_some_and(|copy| !copy.can_vote);
+        self.voters.iter().copied().filter(is_emptied).collect()
+    }
+
+    /// Whether no majority can form, whoever returns.
+    pub fn is_map_lost(&self) -> bool {
+        !self.voters.is_empty() && 2 * self.emptied_voters().len() >= self.voters.len()
+    }
+
+    /// The nodes with the most recent copy of the map.
+    pub fn best_survivors(&self) -> BTreeSet<NodeId> {
+        let best = self.copies.values().filter(|copy| copy.last.is_some()).max();
+        self.copies.iter().filter(|(_, copy)| Some(*copy) == best).map(|(node, _)| *node).collect()
+    }
+
+    /// The next step for a cluster without a majority.
+    pub fn advice(&self) -> Option<String> {
+        let command = format!(
+            "run quorate recover-cluster on {}",
+            self.names(&[*self.best_survivors().first()?].into())
+        );
+        Some(match self.is_map_lost() {
+            true => format!("no majority can form again; {command}"),
+            false => format!("start the missing nodes; only if they are lost for good, {command}"),
+        })
     }
 
     pub fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
@@ -61,8 +100,29 @@ mod tests {
             nodes: (1..=nodes).map(|id| (NodeId(id), format!("db{id}"))).collect(),
             answering: answering.iter().copied().map(NodeId).collect(),
             voters: (1..=voters).map(NodeId).collect(),
+            copies: BTreeMap::new(),
         };
         reachability.shortfall().map(|text| text.replace("waiting for a majority: ", ""))
+    }
+
+    #[test]
+    fn voters_without_a_map_make_no_majority() {
+        let nodes = BTreeMap::from([1, 2, 3].map(|id| (NodeId(id), format!("db{id}"))));
+        let of = |lasts: [Option<u64>; 3]| {
+            let copy = |index: Option<u64>| MapCopy {
+                can_vote: index.is_some(),
+                last: index.map(|index| (1, index)),
+            };
+            let all = BTreeSet::from_iter(nodes.keys().copied());
+            let copies = all.iter().copied().zip(lasts.map(copy)).collect();
+            Reachability { nodes: nodes.clone(), answering: all.clone(), voters: all, copies }
+        };
+        assert_eq!([of([None; 3]).shortfall(), of([Some(5), Some(9), None]).shortfall()], [None, None]);
+        let lost = of([None, Some(9), None]);
+        assert!(
+            lost.shortfall().unwrap().ends_with("lost on db1, db3")
+                && lost.advice().unwrap().ends_with("on db2")
+        );
     }
 
     #[test]

@@ -47,7 +47,9 @@ pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<A
         question.mark.into_iter().for_each(|mark| roster.learn(mark, now_ms));
         roster.observe(quorum_end, now_ms);
         let has_duty = roster.assign(question.replica, follows, map.archive_policy(database).rpo_ms, now_ms);
-        let has_chore = roster.assign_chore(question.replica, question.doing, follows, now_ms);
+        // A base backup would have the damage too.
+        let doing = question.doing.filter(|_| !map.is_damaged(database, question.replica));
+        let has_chore = roster.assign_chore(question.replica, doing, follows, now_ms);
         let answer = AssignmentAnswer { quorum_end, mark: roster.mark, has_duty, has_chore, sample: None };
         (answer, has_duty && !question.has_sample && roster.wants_proof_of_time(now_ms))
     };

@@ -119,6 +119,11 @@ impl BackupNode {
 pub struct Backups(pub(crate) Arc<BackupNode>);
 
 impl Backups {
+    /// Each with the name of its threads.
+    pub fn runtimes(&self) -> [(&'static str, tokio::runtime::Handle); 2] {
+        [("archive", self.0.urgent.clone()), ("backup", self.0.patient.clone())]
+    }
+
     /// Waits until every commit that has been acknowledged can be restored, by its time too.
     pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
         self.0.flush(database).await

@@ -3,8 +3,10 @@
 use crate::layout::{Layout, NodeState};
 use crate::placement::{NewDatabase, PlacementError, SpecialNeeds};
 use crate::rules::Strictness;
+use quorate_model::facts::WANTED_COPIES;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
-use quorate_model::{DatabaseName, Facts, NodeId, SqlError, needs};
+use quorate_model::{DatabaseName, Facts, Feature, NodeId, SqlError, needs};
+use std::collections::BTreeSet;
 
 /// The primary and two secondaries.
 const COPIES: usize = 3;
@@ -20,10 +22,41 @@ pub struct Placement {
     pub warnings: Vec<CollationMismatch>,
 }
 
+impl Placement {
+    pub fn lack_of_copies(&self) -> Option<SqlError> {
+        let message = "a fault domain is down, so the database has two replicas until that returns";
+        WANTED_COPIES.of(Some(&self.facts)).map(|_| SqlError::warning(message))
+    }
+}
+
 impl Layout<'_> {
-    /// `objective` is what the database gets on top of its server's.
+    /// `objective` is what the database gets on top of its server's. While a fault domain is down, the database may begin
+    /// with two replicas, as the others have then.
     pub fn place_database(
         &self,
+        name: &DatabaseName,
+        objective: &Facts,
+        special: &SpecialNeeds,
+    ) -> Result<Placement, SqlError> {
+        self.place_copies(COPIES, name, objective, special).or_else(|refusal| {
+            let domains = |nodes: Vec<NodeId>| {
+                let staying = nodes.iter().filter(|node| !self.map.is_leaving(**node));
+                BTreeSet::from_iter(staying.filter_map(|node| Some(&self.map.nodes.get(node)?.fault_domain)))
+                    .len()
+            };
+            let is_one_down = domains(self.running().collect()) < COPIES
+                && domains(self.map.nodes.keys().copied().collect()) >= COPIES;
+            let fewer = (is_one_down && self.map.supports(Feature::Repair))
+                .then(|| self.place_copies(COPIES - 1, name, objective, special));
+            let mut placement = fewer.and_then(Result::ok).ok_or(refusal)?;
+            placement.facts.extend([WANTED_COPIES.entry(COPIES as u64)]);
+            Ok(placement)
+        })
+    }
+
+    fn place_copies(
+        &self,
+        copies: usize,
         name: &DatabaseName,
         objective: &Facts,
         special: &SpecialNeeds,
@@ -31,7 +64,7 @@ impl Layout<'_> {
         let map = self.map;
         let inherited = map.server_named(&name.server).map(|server| map.server_objective(server.id));
         let objective = map.layered(inherited.unwrap_or_default(), objective);
-        let promised = NewDatabase { copies: COPIES, objective, strictness: Strictness::All };
+        let promised = NewDatabase { copies, objective, strictness: Strictness::All };
         // The map has the last word on reservations, and refuses with the numbers.
         let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
         let anywhere = self.place_anywhere(&promised).or_else(|_| self.place_anywhere(&unpromised));

@@ -289,7 +289,7 @@ mod tests {
                 };
                 let tenant =
                     Tenant { database: DatabaseId(id), objective, is_primary: true, ..Tenant::default() };
-                Judged { tenant, usage, log_position: Some(total), replay: None }
+                Judged { tenant, usage, log_position: Some(total), ..Judged::default() }
             };
             cycle.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))
         };

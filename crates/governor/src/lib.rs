@@ -17,6 +17,7 @@ mod replay_lag;
 mod shares;
 mod victims;
 mod watcher;
+mod wraparound;
 
 pub use records::Condition;
 pub use shares::clean_up;
@@ -89,6 +90,7 @@ impl Governor {
         let sensors = Sensors::new(self.parts.replicas_dir.clone(), Arc::clone(&self.board));
         let mut cycle = Cycle::new(&self.parts.config);
         let mut replay = replay_lag::ReplayVerdicts::default();
+        let mut wraparound = wraparound::WraparoundVerdicts::default();
         let mut sender = exchange::VerdictSender::new(Arc::clone(&self.parts.peers));
         let (mut map, began) = (self.parts.map.watch(), Instant::now());
         let mut next = began;
@@ -111,6 +113,7 @@ impl Governor {
             let mut ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
             if replay_lag::is_supported(&now) {
                 ruling.verdicts.extend(replay.step(unix_ms(), &judged));
+                ruling.verdicts.extend(wraparound.step(unix_ms(), &judged));
             }
             next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
             self.board.post(ruling);
@@ -171,6 +174,7 @@ impl Governor {
             let is_current =
                 |report: &&ReplicaReport| report.lag_bytes < CATCHING_UP_BYTES && report.flush_lsn.0 > 0;
             judged.log_position = report.filter(is_current).map(|report| report.flush_lsn.0);
+            judged.ids_left = report.and_then(|report| Some(report.details.wraparound.as_ref()?.ids_left));
             let replays = report.filter(|report| {
                 matches!(report.run, RunState::Running | RunState::Building | RunState::Starting)
                     && report.streaming.is_some()

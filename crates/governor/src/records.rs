@@ -46,6 +46,8 @@ pub struct Judged {
     pub usage: Usage,
     pub log_position: Option<u64>,
     pub replay: Option<ReplayLoad>,
+    /// Of a primary whose transaction ids are old.
+    pub ids_left: Option<u64>,
 }
 
 /// What the watchers must measure.

@@ -49,6 +49,8 @@ pub enum EventKind {
     ArchiveGap,
     /// A base backup failed, or the restore that was to prove one.
     BackupFailed,
+    /// A replica is damaged, or an operator has asked for its rebuild. Since 0.9.
+    Damaged,
 }
 
 impl EventKind {
@@ -82,6 +84,7 @@ impl EventKind {
             EventKind::ArchiveResumed => "archive resumed",
             EventKind::ArchiveGap => "archive gap",
             EventKind::BackupFailed => "backup failed",
+            EventKind::Damaged => "damaged",
         }
     }
 }

@@ -11,6 +11,9 @@ pub type Facts = BTreeMap<String, String>;
 /// The limit for all names and values of one node, of one database or of the cluster.
 pub const MAX_FACTS_BYTES: usize = 16 * 1024;
 
+/// Of a database that is created with fewer replicas than it should have.
+pub const WANTED_COPIES: FactKey<u64> = FactKey::new("wanted_copies");
+
 /// The name of a fact, with the type of its value.
 pub struct FactKey<T>(pub &'static str, PhantomData<T>);
 

@@ -55,13 +55,14 @@ pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
 pub use operation::{Operation, OperationKind, OperationState, OperationStep, SwitchoverOptions};
 pub use position::{HistoryEntry, Position, Relation};
 pub use queries::{
-    capacity, lookup, needs, parameters, postgres, promises, setting_values, unstored_end, upgrade,
+    capacity, damage, lookup, needs, parameters, postgres, promises, setting_values, unstored_end, upgrade,
 };
 pub use release::{Feature, Release};
 pub use replication::DatabaseTable;
-pub use replication::{configuration, database, epoch, lease, lsn, operation, position, report};
+pub use replication::{configuration, database, epoch, lease, lsn, operation, position, relation, report};
 pub use report::{
     CopyProgress, GateReport, InstanceRole, ParameterReport, ReplicaDetails, ReplicaReport, RunState,
+    Wraparound,
 };
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};

@@ -37,6 +37,8 @@ features! {
     Parameters: 0, 9, replayed: false;
     /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
     FailoverSettings: 0, 9, replayed: false;
+    /// Scrubs, the repair of damaged replicas, the guard against wraparound, and databases that begin with two replicas.
+    Repair: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

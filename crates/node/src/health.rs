@@ -34,6 +34,8 @@ pub enum Readiness {
     Serving,
     /// No majority is reachable.
     CutOff(Option<String>),
+    /// Most voters have lost their copies of the map.
+    MapLost(String),
     /// It serves, but is about to stop.
     Drained,
     /// It hands its primaries over, or stops its instances.
@@ -54,6 +56,7 @@ impl Readiness {
                 "cut off: {}; hint: start the missing nodes; if they run, look at SHOW RING here and on another node",
                 shortfall.as_deref().unwrap_or("the majority of nodes does not confirm the partition map")
             )),
+            Readiness::MapLost(reason) => Some(reason.clone()),
             Readiness::Drained => Some(
                 "drained: it serves, but new clients should go elsewhere until it is undrained".to_owned(),
             ),
@@ -83,6 +86,12 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
 }
 
 fn decide_readiness(unconfirmed: Duration, reachability: &Reachability) -> Readiness {
+    if let Some(advice) = reachability.advice().filter(|_| reachability.is_map_lost()) {
+        return Readiness::MapLost(format!(
+            "{}; hint: {advice}",
+            reachability.shortfall().unwrap_or_default()
+        ));
+    }
     if unconfirmed >= CUT_OFF_AFTER && 2 * reachability.answering.len() <= reachability.nodes.len() {
         return Readiness::CutOff(reachability.shortfall());
     }

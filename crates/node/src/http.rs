@@ -8,6 +8,7 @@ pub use client::get;
 use crate::governor::Condition;
 use crate::health::{Readiness, warnings};
 use crate::metrics::MetricsPage;
+use crate::watchdog::Watchdog;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -34,6 +35,7 @@ pub struct HealthPage {
     pub certificate_warning: watch::Receiver<Option<String>>,
     pub condition: watch::Receiver<Condition>,
     pub metrics: Arc<MetricsPage>,
+    pub watchdog: Arc<Watchdog>,
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
@@ -51,7 +53,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained or busy) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained, busy or stuck) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
         crate::VERSION,
         health.node
     )
@@ -59,11 +61,11 @@ async fn index(State(health): State<HealthPage>) -> String {
 
 async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
-    let unready = health.readiness.borrow().reason(fault.as_deref());
+    let unready = health.watchdog.finding().or(health.readiness.borrow().reason(fault.as_deref()));
     let Condition { busy, short_of_space } = health.condition.borrow().clone();
     let busy =
         busy.map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
-    let word = if *health.readiness.borrow() == Readiness::Drained {
+    let word = if *health.readiness.borrow() == Readiness::Drained && health.watchdog.finding().is_none() {
         "drained"
     } else if unready.is_some() {
         "unavailable"

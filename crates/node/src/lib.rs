@@ -16,6 +16,8 @@ mod recent_log;
 pub mod restart;
 mod service_manager;
 pub mod telemetry;
+pub mod volumes;
+pub mod watchdog;
 
 pub use quorate_admin as admin;
 use quorate_admin::isolation;

@@ -12,11 +12,11 @@ use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +31,15 @@ const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 const FURTHER_WITNESSES: usize = 8;
 /// The largest command, encoded.
 pub const MAX_COMMAND_BYTES: usize = 4 * 1024 * 1024;
+
+/// How recent a node's copy is. The greater one is the better source of a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MapCopy {
+    /// It is not empty, and not known to be rolled back.
+    pub can_vote: bool,
+    /// The term and the index of its last entry.
+    pub last: Option<(u64, u64)>,
+}
 
 /// A shared handle to this node's copy of the partition map.
 #[derive(Clone)]
@@ -50,6 +59,7 @@ struct Inner {
     fault: watch::Receiver<Option<String>>,
     incarnation: u64,
     next_number: AtomicU64,
+    recoveries: mpsc::Sender<BTreeSet<NodeId>>,
     stop: CancellationToken,
     ended: CancellationToken,
 }
@@ -102,7 +112,7 @@ impl MapHandle {
         }
         let stored: BTreeSet<_> = opened.0.voters().await.configs.into_iter().flatten().map(NodeId).collect();
         let stored_map = opened.0.stored_map().await;
-        let (present, run) = watch::channel(None);
+        let ((present, run), (recoveries, ordered)) = (watch::channel(None), mpsc::channel(1));
         let incarnation = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
         let handle = MapHandle(Arc::new(Inner {
@@ -117,13 +127,14 @@ impl MapHandle {
             fault: supervisor.fault.subscribe(),
             incarnation,
             next_number: AtomicU64::new(0),
+            recoveries,
             stop: stop.clone(),
             ended: ended.clone(),
         }));
         tokio::spawn(async move {
             // Also signals after a panic.
             let _ended = ended.drop_guard();
-            supervisor.supervise(opened, incarnation, present, stop).await;
+            supervisor.supervise(opened, incarnation, present, ordered, stop).await;
         });
         Ok(handle)
     }
@@ -159,6 +170,30 @@ impl MapHandle {
         };
         let answers = futures::future::join_all(self.0.peers.nodes().into_iter().map(ask)).await;
         answers.into_iter().flatten().chain([self.0.node]).collect()
+    }
+
+    /// Of the nodes that answer within the deadline, except those of releases before 0.9.
+    pub async fn copies(&self, deadline: Duration) -> BTreeMap<NodeId, MapCopy> {
+        let ask = async |node| {
+            let answer =
+                self.0.peers.call(node, Service::Map, encode(&MapRequest::LogEnd), deadline).await.ok()?;
+            let MapResponse::LogEnd { last, is_outdated } = decode(&answer).ok()? else { return None };
+            let last = last.map(|id| (id.leader_id.term, id.index));
+            Some((node, MapCopy { can_vote: last.is_some() && !is_outdated, last }))
+        };
+        futures::future::join_all(self.0.peers.nodes().into_iter().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Makes this node the only voter, with its copy as it is, and refuses the `lost` nodes for good. Changes that only
+    /// they have are lost. After an error it may still succeed.
+    pub async fn recover(&self, lost: BTreeSet<NodeId>) -> Result<(), MapError> {
+        // The channel is full if a recovery is already ordered.
+        let _ = self.0.recoveries.try_send(lost);
+        self.read_barrier().await
     }
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {

@@ -44,5 +44,5 @@ mod tests;
 pub use config::MapConfig;
 pub use contact::Leadership;
 pub use error::{MapError, StartError};
-pub use handle::{ASK_TIMEOUT, MAX_COMMAND_BYTES, MapHandle};
+pub use handle::{ASK_TIMEOUT, MAX_COMMAND_BYTES, MapCopy, MapHandle};
 pub use store::MemoryDisk;

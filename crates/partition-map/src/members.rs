@@ -116,7 +116,7 @@ impl MembershipManager {
             let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
             let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
             let learner_out = membership.learner_ids().map(NodeId).find(is_out);
-            let vacated = |node: &&NodeId| is_out(node) && membership.get_node(&node.0).is_none();
+            let vacated = |node: &&NodeId| map.is_vacated(**node) && membership.get_node(&node.0).is_none();
             if let Some(learner) = missing {
                 self.add(learner).await;
             } else if self.needs_cluster_id() {

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The incarnation that marks a store as outdated: lower than any that a peer has recorded.
+pub(crate) const OUTDATED_INCARNATION: u64 = 0;
+
 /// What a node has had on disk. Ordered by vote first, because a later leader may truncate the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DurableMark {

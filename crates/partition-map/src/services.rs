@@ -21,11 +21,15 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) contact: Arc<LeaderContact>,
+    pub(crate) shown: PublishedMap,
 }
 
 #[async_trait]
 impl Handler for RaftService {
     async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+        if self.shown.is_removed(from) {
+            return Err(RpcError::new("the node was removed from the cluster"));
+        }
         let request = decode(&body)?;
         let vote = match &request {
             RaftRequest::Append(rpc) => rpc.vote,
@@ -87,6 +91,8 @@ impl Handler for MapService {
 impl MapService {
     async fn answer(&self, from: NodeId, question: MapRequest) -> MapResponse {
         match question {
+            MapRequest::Leave { .. } if self.shown.is_removed(from) => MapResponse::Uncertain,
+            MapRequest::LogEnd => responder::log_end(&self.store, self.store.last()),
             MapRequest::Propose(proposal) => self.propose(from, *proposal).await,
             MapRequest::ReadIndex => self.read_index().await,
             MapRequest::WouldVote { last } => MapResponse::Poll(self.contact.would_vote(

@@ -12,16 +12,18 @@ use crate::network::Network;
 use crate::rejoin::StartupCheck;
 use crate::rejoin::responder::StartupResponder;
 use crate::replies::LastReplies;
-use crate::rollback::Acknowledgements;
+use crate::rollback::{Acknowledgements, OUTDATED_INCARNATION};
 use crate::services::{MapService, RaftService};
 use crate::store::{LogStore, MapStateMachine, PublishedMap, Store};
 use crate::types::{Metrics, Raft};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::ServerState;
-use quorate_model::PartitionMap;
+use quorate_model::{NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -30,8 +32,6 @@ use tokio_util::sync::CancellationToken;
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long an announcement runs before the store is checked for writability again.
 const ANNOUNCE_ROUND: Duration = Duration::from_secs(2);
-/// The incarnation that marks a store as outdated: lower than any that a peer has recorded.
-const OUTDATED_INCARNATION: u64 = 0;
 
 /// Holds the state that outlives restarts of Raft.
 #[derive(Clone)]
@@ -95,7 +95,8 @@ impl RaftSupervisor {
                 acknowledged: acknowledged.clone(),
                 reenter: reenter.clone(),
             };
-            let answering = RaftService { raft: raft.clone(), contact: contact.clone() };
+            let answering =
+                RaftService { raft: raft.clone(), contact: contact.clone(), shown: shown.clone() };
             peers.register(Service::Raft, Arc::new(answering));
             peers.register(Service::Map, Arc::new(service));
             let campaign = Campaign {
@@ -142,20 +143,36 @@ impl RaftSupervisor {
         (store, machine): (Store, MapStateMachine),
         incarnation: u64,
         present: watch::Sender<Option<RaftHandles>>,
+        mut recoveries: mpsc::Receiver<BTreeSet<NodeId>>,
         stop: CancellationToken,
     ) {
-        let log = store.log.clone();
-        let mut running = tokio::select! {
-            () = stop.cancelled() => return log.close().await,
-            running = self.check_and_start(store, machine, incarnation) => running,
-        };
+        let mut last_store = store.clone();
+        let mut starting = self.check_and_start(store, machine, incarnation).boxed();
+        let mut is_recovering = false;
         loop {
+            let running = tokio::select! {
+                () = stop.cancelled() => return last_store.log.close().await,
+                Some(lost) = recoveries.recv(), if !is_recovering => {
+                    (starting, is_recovering) = (self.recover(last_store.clone(), lost, incarnation).boxed(), true);
+                    continue;
+                }
+                running = &mut starting => running,
+            };
+            // The order was given twice.
+            while is_recovering && recoveries.try_recv().is_ok() {}
             present.send_replace(Some(running.run.clone()));
-            self.fault.send_replace(None);
+            if self.fault.send_replace(None).is_some() {
+                tracing::info!(node = %self.config.node, "this node's copy of the map works again");
+            }
+            let mut lost = None;
             let mut metrics = running.run.metrics.clone();
             let reenter = running.run.reenter.clone();
             let reason = tokio::select! {
                 () = stop.cancelled() => None,
+                Some(nodes) = recoveries.recv() => {
+                    lost = Some(nodes);
+                    None
+                }
                 () = reenter.cancelled() => Some("it lacks entries that it had acknowledged".to_owned()),
                 // Raft notices only at its next write, and without a leader there is none.
                 reason = running.store.log.failed() => Some(reason),
@@ -171,14 +188,27 @@ impl RaftSupervisor {
                 // The leader may be unreachable at the next check. If this write fails, reopening stores the mark.
                 let _ = store.log.set_incarnation(OUTDATED_INCARNATION).await;
             }
-            let Some(reason) = reason else { return store.log.close().await };
-            tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
-            self.fault.send_replace(Some(reason));
-            running = tokio::select! {
-                () = stop.cancelled() => return store.log.close().await,
-                running = self.run_again(&store, next_life) => running,
+            (last_store, is_recovering) = (store.clone(), lost.is_some());
+            starting = match (lost, reason) {
+                (Some(lost), _) => self.recover(store, lost, next_life).boxed(),
+                (None, Some(reason)) => {
+                    tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
+                    self.fault.send_replace(Some(reason));
+                    self.run_again(store, next_life).boxed()
+                }
+                (None, None) => return store.log.close().await,
             };
-            tracing::info!(node = %self.config.node, "this node's copy of the map works again");
+        }
+    }
+
+    async fn recover(&self, store: Store, lost: BTreeSet<NodeId>, incarnation: u64) -> Running {
+        tracing::warn!(node = %self.config.node, ?lost, "this node's copy of the map becomes the cluster's");
+        loop {
+            match store.recover(&lost, incarnation, self.shown.clone()).await {
+                Ok((store, machine)) => return self.run(store, machine).await,
+                Err(error) => self.report_fault(&error.to_string()),
+            }
+            sleep(REOPEN_PAUSE).await;
         }
     }
 
@@ -241,10 +271,10 @@ impl RaftSupervisor {
         self.peers.register(Service::Map, Arc::new(responder));
     }
 
-    async fn run_again(&self, store: &Store, next_life: u64) -> Running {
+    async fn run_again(&self, store: Store, next_life: u64) -> Running {
         // The failure may recur immediately.
         sleep(REOPEN_PAUSE).await;
-        let (store, machine) = self.reopen(store).await;
+        let (store, machine) = self.reopen(&store).await;
         if store.log.incarnation() == Some(OUTDATED_INCARNATION) {
             return self.check_and_start(store, machine, next_life).await;
         }

@@ -49,6 +49,8 @@ pub(crate) enum MapRequest {
     Evidence,
     /// The leader has found the receiver's log rolled back. The receiver stops Raft and rejoins.
     Rejoin,
+    /// Since 0.9.
+    LogEnd,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,6 +80,11 @@ pub(crate) enum MapResponse {
     Evidence {
         durable: DurableMark,
         voters: KnownVoters,
+    },
+    /// Since 0.9.
+    LogEnd {
+        last: Option<LogId>,
+        is_outdated: bool,
     },
 }
 

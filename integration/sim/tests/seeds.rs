@@ -145,3 +145,10 @@ fn a_slow_cluster_fails_over_and_recovers_without_a_storm() {
         }
     }
 }
+
+#[test]
+fn one_survivor_recovers_the_map_and_the_former_majority_stays_out() {
+    for seed in 1..=4 {
+        assert!(passes(seed, "lost-majority"), "seed {seed}");
+    }
+}

@@ -3,6 +3,7 @@
 use super::{ClusterFault, ClusterFaultKind, RECOVERY_LIMIT, all_nodes};
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::Cluster;
+use crate::damage::{self, FileDamage, VictimTable};
 use crate::disks::DiskFiller;
 use crate::links::{Cut, DirectedLink, Links};
 use crate::nemesis::{self, FaultMissed, Pause};
@@ -112,7 +113,31 @@ pub async fn inflict(
         }
         ClusterFaultKind::RollingRestart => all_nodes::rolling_restart(cluster, fault.pick).await.map(ended),
         ClusterFaultKind::PowerCut => all_nodes::power_cut(cluster, fault.pick, fault.hold).await.map(ended),
+        ClusterFaultKind::FlipBit => {
+            damage_file(cluster, fault, view, FileDamage::FlipBit(fault.hold.as_millis() as u64)).await
+        }
+        ClusterFaultKind::ShortenFile => damage_file(cluster, fault, view, FileDamage::Shorten).await,
+        ClusterFaultKind::DeleteFile => damage_file(cluster, fault, view, FileDamage::Delete).await,
     }
+}
+
+async fn damage_file(
+    cluster: &Cluster,
+    fault: &ClusterFault,
+    view: &DatabaseView,
+    kind: FileDamage,
+) -> anyhow::Result<InjectedFault> {
+    let victim = &view.replicas[fault.pick % view.replicas.len()];
+    let table = VictimTable::create(cluster, view).await.context(FaultMissed)?;
+    table.damage(victim, kind).context(FaultMissed)?;
+    let found = damage::check(cluster).await?;
+    ensure!(
+        found == [victim.replica.clone()],
+        "{} was damaged, and the check found {found:?}",
+        victim.replica
+    );
+    table.until_repaired(cluster, victim).await?;
+    Ok(ended(format!("{kind:?} in a file of {}", name(victim))))
 }
 
 /// Two simultaneous faults that leave a quorum. They may hit processes on several nodes, but at most one

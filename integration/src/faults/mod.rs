@@ -88,7 +88,8 @@ impl Run<'_> {
                 break;
             }
             self.number += 1;
-            self.savepoints.take_if(|(_, began)| self.number > *began + SAVEPOINT_FAULTS);
+            self.savepoints
+                .take_if(|(_, began)| self.number > *began + SAVEPOINT_FAULTS || fault.kind.damages_a_file());
             windows.push(self.fault(&ledger, fault).await.with_context(|| format!("{fault:?}"))?);
         }
         // Every copy has to answer SQL for the comparison below.

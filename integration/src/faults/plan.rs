@@ -37,10 +37,14 @@ pub enum ClusterFaultKind {
     ChangeSettings,
     RollingRestart,
     PowerCut,
+    /// In a table's file on any one replica, like the next two.
+    FlipBit,
+    ShortenFile,
+    DeleteFile,
 }
 
 impl ClusterFaultKind {
-    pub const ALL: [ClusterFaultKind; 25] = [
+    pub const ALL: [ClusterFaultKind; 28] = [
         ClusterFaultKind::KillPrimaryPostmaster,
         ClusterFaultKind::KillSecondaryPostmaster,
         ClusterFaultKind::KillPrimaryNode,
@@ -66,7 +70,17 @@ impl ClusterFaultKind {
         ClusterFaultKind::ChangeSettings,
         ClusterFaultKind::RollingRestart,
         ClusterFaultKind::PowerCut,
+        ClusterFaultKind::FlipBit,
+        ClusterFaultKind::ShortenFile,
+        ClusterFaultKind::DeleteFile,
     ];
+
+    pub fn damages_a_file(self) -> bool {
+        matches!(
+            self,
+            ClusterFaultKind::FlipBit | ClusterFaultKind::ShortenFile | ClusterFaultKind::DeleteFile
+        )
+    }
 
     /// Whether it takes too long for the single pass of every test run.
     pub fn is_slow(self) -> bool {
@@ -106,6 +120,9 @@ impl ClusterFaultKind {
             ClusterFaultKind::ChangeSettings => "change-settings",
             ClusterFaultKind::RollingRestart => "rolling-restart",
             ClusterFaultKind::PowerCut => "power-cut",
+            ClusterFaultKind::FlipBit => "flip-bit",
+            ClusterFaultKind::ShortenFile => "shorten-file",
+            ClusterFaultKind::DeleteFile => "delete-file",
         }
     }
 }

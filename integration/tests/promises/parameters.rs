@@ -96,7 +96,7 @@ async fn check_alter_system(cluster: &Cluster) -> anyhow::Result<()> {
     let said =
         driver::psql(&grant[0].text("url")?, "ALTER SYSTEM SET work_mem = '9MB';", HEAL_LIMIT).await?.err;
     ensure!(said.contains("reaches no other replica") || said.contains("not allowed"), "it said {said:?}");
-    Ok(())
+    set(cluster, "work_mem = '7MB'", "work_mem", "applied", "7MB").await
 }
 
 #[test]

@@ -41,6 +41,13 @@ async fn suspend(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     // A failover would have begun long before.
     tokio::time::sleep(Duration::from_secs(1)).await;
     ensure!(admin.database(DEMO_DATABASE).await?.row.epoch == epoch, "an election was held");
+    let (_, refusal) = admin.expect_error(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}")).await?;
+    ensure!(refusal.contains("failover is suspended"), "{refusal}");
+    let explain = format!("explain {DEMO_DATABASE}");
+    let said = quorate_integration::driver::quorate(cluster.others(primary)[0].admin, &explain, HEAL_LIMIT)
+        .await?
+        .err;
+    ensure!(said.contains("but failover is suspended"), "{said}");
     admin.rows("ALTER CLUSTER RESET failover").await?;
     cluster.wait_failover(DEMO_DATABASE, primary, HEAL_LIMIT).await.map(drop)
 }

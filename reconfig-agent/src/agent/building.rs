@@ -90,7 +90,10 @@ impl Agent {
         if creating && database.current.primary == replica.id {
             return self.bootstrap(replica, database).await;
         }
-        let Some(route) = route(database) else { return Ok(ReconcileResult::Continue) };
+        let is_source_sound = !self.map().is_damaged(database, database.current.primary);
+        let Some(route) = route(database).filter(|_| is_source_sound) else {
+            return Ok(ReconcileResult::Continue);
+        };
         match replica.attach(route.clone()).await {
             Ok(()) => {}
             Err(OrderError::Promised { .. }) => return Ok(ReconcileResult::Continue),
@@ -101,6 +104,7 @@ impl Agent {
             && !map.backups.restores.contains_key(&database.id)
             && map.database_value(database.id, &TEMPLATE).is_none();
         let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty);
+        tracing::info!(database = %database.id, replica = %replica.id, "taking a full copy of the primary");
         match self.with_primary(replica, database, false, replica.instance.seed(rate)).await {
             Some(Ok(())) => {}
             Some(Err(error)) => return self.handle_failed_start(replica, database, error),

@@ -27,6 +27,7 @@ mod replica_dirs;
 mod reports;
 mod restored;
 mod rewind;
+mod scrub;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -76,6 +77,7 @@ struct Inner {
     coordinator: OnceLock<Coordinator>,
     restorer: OnceLock<Arc<dyn Restorer>>,
     leader: watch::Receiver<Leader>,
+    scrubs: scrub::ScrubTurns,
     stop: CancellationToken,
     reconcilers: tokio_util::task::TaskTracker,
 }
@@ -108,6 +110,7 @@ impl Agent {
             coordinator: OnceLock::new(),
             restorer: OnceLock::new(),
             leader,
+            scrubs: Default::default(),
             stop,
             reconcilers: tokio_util::task::TaskTracker::new(),
         }));
@@ -196,6 +199,10 @@ impl Handler for Agent {
                     coordinator.submit_news(from, reports).await;
                 }
                 AgentResponse::Done
+            }
+            AgentRequest::Scrub { replica, after, request } => {
+                let reply = self.answer_scrub(from, replica, after, request).await;
+                AgentResponse::Scrubbed(reply.map_err(|error| error.to_string()))
             }
             AgentRequest::Doubt(node) => {
                 if let Some(coordinator) = self.0.coordinator.get() {

@@ -114,7 +114,7 @@ impl Agent {
                 || map.databases.values().any(|d| d.replicas.contains_key(&id))
         };
         for id in self.0.host.replicas_on_disk() {
-            if id.0 > map.last_id || self.replica(id).is_some() || is_known(id) {
+            if !map.has_issued(id.0) || self.replica(id).is_some() || is_known(id) {
                 continue;
             }
             match self.assemble(DatabaseId(0), id) {
@@ -222,6 +222,10 @@ impl Agent {
         }
         let duty = replica.state().next_task(replica.id, database);
         if let ReplicaTask::Rewind(route) = duty {
+            // pg_rewind would copy the damage.
+            if map.is_damaged(database, database.current.primary) {
+                return Ok(ReconcileResult::Continue);
+            }
             return self.rewind(replica, database, route).await;
         }
         let process = replica.instance.process().borrow().clone();

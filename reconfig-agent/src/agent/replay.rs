@@ -26,6 +26,7 @@ impl Agent {
             while watchers.try_join_next().is_some() {}
             watched.retain(|id| self.replica(*id).is_some());
             for replica in self.replicas().into_iter().filter(|replica| watched.insert(replica.id)) {
+                watchers.spawn(self.clone().watch_data(replica.clone()));
                 watchers.spawn(self.clone().watch_standby(replica));
             }
             tokio::time::sleep(INTERVAL).await;

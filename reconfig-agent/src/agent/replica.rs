@@ -8,7 +8,10 @@ use crate::instance::InstanceError;
 use crate::tunnel::Route;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_clock::BootTime;
-use quorate_model::{CapacityGoal, DatabaseId, Epoch, Lsn, Position, ReplicaId, ReplicaReport, RunState};
+use quorate_model::{
+    CapacityGoal, CopyProgress, DatabaseId, Epoch, Lsn, Position, ReplicaId, ReplicaReport, RunState,
+    Wraparound,
+};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -50,6 +53,8 @@ pub struct LocalState {
     /// Of a primary: its standbys whose replay is behind.
     pub lagging: BTreeSet<ReplicaId>,
     pub replay: ReplayMeter,
+    pub scrub: Option<CopyProgress>,
+    pub wraparound: Option<Wraparound>,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }
@@ -111,6 +116,8 @@ impl LocalReplica {
             granted_at: None,
             slots: None,
             lagging: BTreeSet::new(),
+            scrub: None,
+            wraparound: None,
             replay: ReplayMeter::default(),
             divergent_at: None,
         };

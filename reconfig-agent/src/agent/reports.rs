@@ -113,6 +113,10 @@ impl Agent {
             report.details.copy =
                 Some(*instance.seed_progress().borrow()).filter(|copy| is_copying && copy.total_bytes > 0);
             report.details.parameters = instance.parameter_report();
+            let state = replica.state();
+            if state.role == InstanceRole::Primary {
+                (report.details.scrub, report.details.wraparound) = (state.scrub, state.wraparound.clone());
+            }
         }
         if let Some(trouble) = self.impairment(replica) {
             match report.run {

@@ -1,10 +1,12 @@
-//! What a replica's instance needs every second or two: its parameters, its slots and the room for its WAL.
+//! What a replica's instance needs every second or two: its parameters, its slots, the room for its WAL, and a look at
+//! its checksum failures and transaction ids.
 
 use super::Agent;
 use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::instance::Instance;
-use quorate_model::{Database, Lsn, ReplicaState, RunState};
+use quorate_model::damage::Damage;
+use quorate_model::{Database, InstanceRole, Lsn, ReplicaState, RunState};
 
 const PRIMARY_CHECK_ROUNDS: u64 = 2;
 /// Slots and the disk are looked at after this much WAL, or after this many rounds.
@@ -15,6 +17,8 @@ const WAL_CHECK_ROUNDS: u64 = 60;
 pub(super) struct UpkeepRounds {
     round: u64,
     wal_checked_at: Lsn,
+    /// The last one that was acted on.
+    checksum_failure: Option<String>,
 }
 
 impl Agent {
@@ -34,10 +38,19 @@ impl Agent {
             (state.leading.is_some(), state.position().filter(|_| state.run == RunState::Running))
         };
         let Some(flushed) = flushed.map(|position| position.lsn) else { return Ok(reloaded?) };
-        if leads && rounds.round.is_multiple_of(PRIMARY_CHECK_ROUNDS) {
+        // A primary that has run out of transaction ids never gets to lead.
+        let is_primary = replica.state().role == InstanceRole::Primary;
+        if is_primary && rounds.round.is_multiple_of(PRIMARY_CHECK_ROUNDS) {
             let check = instance.check_primary().await?;
+            let wraparound = instance.wraparound(check.id_age).await?;
+            if check.checksum_failure.is_some() && check.checksum_failure != rounds.checksum_failure {
+                let reason =
+                    "PostgreSQL has read a page with a wrong checksum; quorate logs names it".to_owned();
+                self.mark_damaged(database.id, replica.id, Damage { reason, ..Damage::default() }).await?;
+                rounds.checksum_failure = check.checksum_failure;
+            }
             let mut state = replica.state();
-            state.lagging = check.lagging;
+            (state.lagging, state.wraparound) = (check.lagging, wraparound);
             // The reconciler arranges them again.
             state.slots.take_if(|_| check.has_lost_slot);
         }

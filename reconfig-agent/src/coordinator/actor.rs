@@ -200,7 +200,11 @@ impl Actor {
     fn recheck(&mut self) {
         let map = self.watch.borrow().clone();
         self.reports.forget(&map, self.now_ms());
-        self.nodes.down.retain(|node, _| !map.roster.removed.contains(node));
+        self.nodes.down.retain(|node, _| !map.roster.removed.contains(node) || map.is_leaving(*node));
+        // The ring does not watch those that a recovery of the map has shut out.
+        for &node in map.roster.leaving.intersection(&map.roster.removed) {
+            self.nodes.check(node, self.me, 0, &self.peers, &self.inbox);
+        }
         let down: Vec<(NodeId, NodeId, u64)> =
             self.nodes.down.iter().map(|(n, d)| (*n, d.reported_by, d.silent_ms)).collect();
         for (node, reporter, silent_ms) in down {

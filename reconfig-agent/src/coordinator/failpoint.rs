@@ -70,12 +70,16 @@ fn name(scope: &str, when: &str, step: &str) -> String {
 
 /// Like [`hit`], for a point outside the coordinator.
 pub fn hit_named(name: &str) {
-    if !is_armed() {
-        return;
-    }
-    PASSED.lock().insert(name.to_owned());
-    if fail::eval(name, |_| ()).is_some() {
+    if fires(name) {
         tracing::warn!(name, "dying at a failpoint");
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    }
+}
+
+/// Passes a point, and tells whether its action is `return`.
+pub fn fires(name: &str) -> bool {
+    is_armed() && {
+        PASSED.lock().insert(name.to_owned());
+        fail::eval(name, |_| ()).is_some()
     }
 }

@@ -5,10 +5,12 @@ use super::loss::{has_failed, is_down, is_lost_for_good, needs_replacement};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
+use super::replay::ReplayFault;
 use super::view::{ClusterView, ReplicaHealth};
-use super::{membership, operations, ownership, rewind};
+use super::{membership, operations, ownership, repair, rewind};
 use quorate_model::{
-    Configuration, Database, DatabaseChange, EventKind, InstanceRole, ReplicaId, RunState, SettingOwner,
+    Configuration, Database, DatabaseChange, EventKind, InstanceRole, Phase, ReplicaId, RunState,
+    SettingOwner,
 };
 use std::collections::BTreeSet;
 
@@ -110,7 +112,12 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
     let act = membership::update_replica_states(view, database)
         .or_else(|| membership::remove_lost_voter(view, database))
         .or_else(|| membership::remove_surplus_voter(view, database))
-        .or_else(|| membership::admit_learner(view, database))
+        .or_else(|| membership::admit_learner(view, database));
+    if view.map.is_damaged(database, database.current.primary) {
+        return act.into_iter().collect();
+    }
+    let act = act
+        .or_else(|| repair::next_step(view, database))
         .or_else(|| rewind::rewind(view, database, progress))
         .or_else(|| membership::drop_lost_learner(view, database))
         .or_else(|| membership::adjust_replica_count(view, database))
@@ -144,8 +151,7 @@ fn second_copy(view: &ClusterView<'_>, database: &Database) -> Option<Trigger> {
     ))
 }
 
-/// A successor for an impaired primary, for example one with a full disk, with the reason. There is none unless enough
-/// healthy voters remain to commit without it; the primary then stays and serves what it can.
+/// A successor for a primary that answers but should not stay, with the reason.
 fn successor_of_impaired(
     view: &ClusterView<'_>,
     database: &Database,
@@ -153,16 +159,31 @@ fn successor_of_impaired(
 ) -> Option<(ReplicaId, String)> {
     /// The least time between such switchovers, in case they do not help.
     const REST_MS: u64 = 10_000;
-    let primary = database.current.primary;
     let rests = view.now_ms.saturating_sub(progress.entered_ms) < REST_MS;
-    let Some(RunState::Impaired(why)) = view.report(primary).map(|r| &r.run).filter(|_| !rests) else {
-        return None;
+    let found = repair::successor(view, database).filter(|_| database.phase == Phase::Stable);
+    let found = found.or_else(|| successor_by_reports(view, database).filter(|_| !rests))?;
+    let may_move = !view.map.is_failover_suspended(SettingOwner::Database(database))
+        && view.has_ids_for_election(database);
+    may_move.then_some(found)
+}
+
+fn successor_by_reports(view: &ClusterView<'_>, database: &Database) -> Option<(ReplicaId, String)> {
+    let Configuration { primary, voters, k } = &database.current;
+    let impairment = |r: &ReplicaId| match &view.report(*r)?.run {
+        RunState::Impaired(why) => Some(why.as_str()),
+        _ => None,
     };
-    if view.map.is_failover_suspended(SettingOwner::Database(database)) {
-        return None;
+    // With a single voter, the fault may as well be that one's.
+    if voters.len() > 1 && voters.iter().all(|r| impairment(r) == Some(ReplayFault::NoStream.describe())) {
+        return Some((
+            *voters.first()?,
+            format!("no secondary gets WAL from {primary}; another copy becomes the primary"),
+        ));
     }
-    let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
-    let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
+    // As with a full disk. It stays and serves what it can, unless enough voters remain to commit without it.
+    let why = impairment(primary)?;
+    let ready = voters.iter().filter(|r| view.is_ready(database, **r)).count();
+    let to = view.successor(database).filter(|_| ready > *k as usize)?;
     Some((to, format!("{primary} is impaired: {why}; another copy becomes the primary")))
 }
 

@@ -96,7 +96,11 @@ pub(super) fn admit_learner(view: &ClusterView<'_>, database: &Database) -> Opti
     }
     // Without a live voter, commits wait for whoever can acknowledge them.
     let is_urgent = !has_live_voter(view, database);
-    let is_fit = |r: ReplicaId| view.has_caught_up(database, r) || is_urgent && view.is_ready(database, r);
+    let is_leaving =
+        |r| view.map.is_damaged(database, r) && !view.map.is_damaged(database, database.current.primary);
+    let is_fit = |r: ReplicaId| {
+        view.has_caught_up(database, r) && !is_leaving(r) || is_urgent && view.is_ready(database, r)
+    };
     let ready = database.learners().find(|r| Some(*r) != moving && is_fit(*r))?;
     let mut voters = database.current.voters.clone();
     if voters.len() >= wanted {
@@ -161,7 +165,7 @@ pub(super) fn adjust_replica_count(view: &ClusterView<'_>, database: &Database) 
     if held < copies + doomed {
         return allocate(view, database);
     }
-    let surplus = held > copies && !moving;
+    let surplus = held > copies && !moving && view.map.damaged(database).next().is_none();
     let full = database.current.voters.len() + 1 >= copies;
     let voters_live =
         database.current.voters.iter().all(|r| view.health(database, *r) == ReplicaHealth::Healthy);

@@ -24,6 +24,7 @@ pub mod progress;
 pub mod rebuilds;
 mod recovery;
 pub mod removal;
+mod repair;
 pub mod replay;
 pub mod replay_lag;
 mod rewind;

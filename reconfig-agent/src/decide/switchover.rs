@@ -95,6 +95,15 @@ pub(super) fn next_step(
         let because = "the target does not follow the primary closely; see SHOW REPLICAS";
         return Some(failed(operation, because));
     };
+    if view.map.is_damaged(database, target) && !view.map.is_damaged(database, primary) {
+        return Some(failed(operation, format!("{target} is damaged, and is being replaced")));
+    }
+    if !view.has_ids_for_election(database) {
+        return Some(failed(
+            operation,
+            "transaction ids have run out, so no new primary could open; see quorate status",
+        ));
+    }
     // Clients go on during the next steps, and so does maintenance.
     if view.lags(target) {
         return wait(view, operation, format!("waiting for {target} to replay its WAL"));

@@ -14,6 +14,7 @@ mod majors;
 mod operations;
 mod promotions;
 mod recovery;
+mod repairs;
 mod rollouts;
 mod survivor;
 mod world;

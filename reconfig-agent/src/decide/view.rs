@@ -6,7 +6,7 @@ use super::timers::Timers;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
     Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaDetails,
-    ReplicaId, ReplicaReport, RunState,
+    ReplicaId, ReplicaReport, RunState, Wraparound,
 };
 use std::collections::BTreeMap;
 use troubles::TroubleCache;
@@ -148,16 +148,28 @@ impl ClusterView<'_> {
         self.replay_lag_ms(replica) > self.timers.replay_lag
     }
 
-    /// The voter that a switchover without a target goes to: a ready one, if possible with the database's collations,
-    /// on a node that is not drained, and without a lag.
+    /// The voter that a switchover without a target goes to: a ready one, if possible sound, with the database's
+    /// collations, on a node that is not drained, and without a lag.
     pub fn successor(&self, database: &Database) -> Option<ReplicaId> {
         let ready = database.current.voters.iter().copied().filter(|r| self.is_ready(database, *r));
         ready.min_by_key(|r| {
             let differs = |node| self.map.collation_mismatch(database, node).is_some();
-            database
-                .node_of(*r)
-                .map(|node| (differs(node), self.map.drain_goal(node).is_some(), self.lags(*r)))
+            database.node_of(*r).map(|node| {
+                (
+                    self.map.is_damaged(database, *r),
+                    differs(node),
+                    self.map.drain_goal(node).is_some(),
+                    self.lags(*r),
+                )
+            })
         })
+    }
+
+    /// Whether another primary could write its epoch row.
+    pub fn has_ids_for_election(&self, database: &Database) -> bool {
+        let wraparound =
+            self.report(database.current.primary).and_then(|report| report.details.wraparound.as_ref());
+        wraparound.is_none_or(|near| near.ids_left > Wraparound::ELECTION_LIMIT)
     }
 
     pub fn is_gate_open(&self, database: &Database) -> bool {

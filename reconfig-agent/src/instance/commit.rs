@@ -11,6 +11,7 @@
 use super::error::InstanceError;
 use super::files::blocking;
 use super::growing_pause::GrowingPause;
+use super::log_filter;
 use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::sync_names::SyncStandbyNames;
@@ -195,7 +196,10 @@ impl Waiter {
         self.waiting = false;
         // The end of the message, which is before the end of its commit.
         let lsn = outcome?.lsn(0)?;
-        if let Some(warning) = self.session.take_warnings().pop() {
+        // Near wraparound, every transaction is warned of that.
+        if let Some(warning) =
+            self.session.take_warnings().into_iter().rfind(|warning| !log_filter::is_of_wraparound(warning))
+        {
             return Err(InstanceError::Unconfirmed { what, detail: warning });
         }
         const FLUSHED: &str = "SELECT application_name, flush_lsn FROM pg_stat_replication \

@@ -14,6 +14,10 @@ const ALWAYS_KEPT: [&str; 5] = ["40P", "53", "54", "58", "XX"];
 /// Warnings of wraparound have no code of their own before PostgreSQL 17.
 const WRAPAROUND: [&str; 3] = ["must be vacuumed", "far in the past", "multixact \"members\" limit"];
 
+pub fn is_of_wraparound(text: &str) -> bool {
+    WRAPAROUND.iter().any(|words| text.contains(words))
+}
+
 /// The `log_line_prefix` that [`filter`] reads. PostgreSQL allows no tab in an application's name.
 pub fn line_prefix() -> String {
     format!("%m [%p] %e|%b|%q{SESSION_MARK}%a\t%u{END_OF_ROLE}")
@@ -86,7 +90,7 @@ pub fn filter(message: &str, daemon_role: &str, keeps_errors: bool, out: &mut St
     let is_whole = !is_daemons && (keeps_errors || !is_error);
     let is_important = prefix.session.is_none() && prefix.process != "parallel worker"
         || ALWAYS_KEPT.iter().any(|start| prefix.sqlstate.starts_with(start))
-        || severity == "WARNING" && WRAPAROUND.iter().any(|words| text.contains(words));
+        || severity == "WARNING" && is_of_wraparound(text);
     if is_error && !keeps_errors && !is_important {
         return;
     }

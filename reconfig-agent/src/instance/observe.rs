@@ -3,6 +3,7 @@
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
 use super::session::{SqlPurpose, within};
+use super::vacuum::ANALYZER;
 use super::{Inner, Instance};
 use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn, Position, Timeline};
@@ -125,6 +126,7 @@ impl Instance {
         let oldest = format!(
             "SELECT usename, extract(epoch FROM clock_timestamp() - xact_start)::int8 FROM pg_stat_activity \
              WHERE backend_type = 'client backend' AND datname <> current_database() \
+                 AND (usename, application_name) <> (current_user, '{ANALYZER}') \
                  AND xact_start < clock_timestamp() - interval '{} ms' ORDER BY xact_start LIMIT 1",
             limit.as_millis()
         );

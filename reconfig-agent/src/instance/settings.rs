@@ -156,7 +156,9 @@ impl InstanceSettings<'_> {
         {
             set("log_min_messages", "warning");
         }
-        if !self.parameters.contains_key("log_min_error_statement") {
+        let keeps_errors =
+            self.parameters.get("log_min_messages").is_some_and(|level| log_filter::includes_errors(level));
+        if !keeps_errors && !self.parameters.contains_key("log_min_error_statement") {
             set("log_min_error_statement", "panic");
         }
         for (name, value) in self.version.settings() {

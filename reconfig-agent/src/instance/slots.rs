@@ -23,6 +23,10 @@ pub struct PrimaryCheck {
     pub has_lost_slot: bool,
     /// Standbys whose replay is seconds behind.
     pub lagging: BTreeSet<ReplicaId>,
+    /// When PostgreSQL last read a page with a wrong checksum, if it has since its start.
+    pub checksum_failure: Option<String>,
+    /// Of the oldest transaction or multixact id that is not frozen.
+    pub id_age: u64,
 }
 
 impl Instance {
@@ -53,12 +57,20 @@ impl Instance {
                 WHERE wal_status = 'lost' AND slot_type = 'physical' AND NOT temporary), \
             (SELECT string_agg(application_name, ',') FROM pg_stat_replication \
                 WHERE flush_lsn > coalesce(replay_lsn, '0/0') AND (replay_lsn IS NULL OR replay_lag > '2 s')), \
-            EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE starts_with(setting, 'log_min_messages='))";
+            EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE starts_with(setting, 'log_min_messages=')), \
+            (SELECT max(at) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) all_databases, \
+                pg_stat_get_db_checksum_last_failure(oid) at WHERE at > pg_postmaster_start_time()), \
+            (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database)";
         let row = self.inner.sessions.repeated_row("checking the primary", ROW, QUICK).await?;
         self.inner.log_rules.inside_database.store(row.is_true(2)?, Ordering::Relaxed);
         let lagging =
             row.text(1).unwrap_or_default().split(',').filter_map(ReplicaId::from_standby_name).collect();
-        Ok(PrimaryCheck { has_lost_slot: row.is_true(0)?, lagging })
+        Ok(PrimaryCheck {
+            has_lost_slot: row.is_true(0)?,
+            lagging,
+            checksum_failure: row.text(3).map(str::to_owned),
+            id_age: row.get(4)?,
+        })
     }
 }
 

@@ -143,8 +143,19 @@ impl Instance {
             }
         }
         let (writer, names) = (inner.clone(), inner.sync_names.lock().clone());
-        let written =
-            blocking("writing the settings", move || writer.settings(&names).write_daemon_file(&writer.user));
+        let has_new_parameters = before.parameters != wanted.parameters;
+        let written = blocking("writing the settings", move || {
+            // What ALTER SYSTEM has written would override them.
+            if has_new_parameters {
+                files::replace(
+                    &writer.paths.data.join("postgresql.auto.conf"),
+                    "",
+                    files::Durability::Volatile,
+                    Some(&writer.user),
+                )?;
+            }
+            writer.settings(&names).write_daemon_file(&writer.user)
+        });
         written.await.inspect_err(|_| inner.tuning.lock().written = before)?;
         inner.reload();
         Ok(())

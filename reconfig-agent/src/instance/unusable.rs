@@ -61,7 +61,7 @@ impl Instance {
 
 impl Inner {
     /// Its storage failed: this instance is never started again, by this daemon or the next.
-    pub(super) async fn storage_failed(self: &Arc<Self>, failure: String) {
+    pub async fn storage_failed(self: &Arc<Self>, failure: String) {
         tracing::error!(database = %self.database, replica = %self.replica, failure, "the storage failed; the replica is not started again");
         *self.storage_failure.lock() = Some(failure.clone());
         if let Err(error) = self.write_mark(failure.clone()).await {

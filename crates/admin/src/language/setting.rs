@@ -90,8 +90,10 @@ pub fn expected(setting: &Setting) -> String {
         SettingKind::Quantity(unit, least, _) => {
             format!("{}; at least {}", unit.examples(), unit.show(least))
         }
-        SettingKind::Seconds(0, _) => "a time such as '30 s' or '14 days', or 'never'".to_owned(),
-        SettingKind::Seconds(..) => "a time such as '30 s' or '14 days'".to_owned(),
+        SettingKind::Seconds(least, most) => {
+            let long = if most >= 14 * 86_400 { "14 days" } else { "10 min" };
+            format!("a time such as '30 s' or '{long}'{}", if least == 0 { ", or 'never'" } else { "" })
+        }
         SettingKind::TierName => "the name of a tier".to_owned(),
         SettingKind::Networks => "'all', or addresses and networks with commas between them".to_owned(),
         SettingKind::Certificates => "CA certificates in PEM, or ''".to_owned(),

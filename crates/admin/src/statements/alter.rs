@@ -10,7 +10,9 @@ use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::capacity::new_revision;
 use quorate_model::parameters::{self, ParameterChanges};
-use quorate_model::settings::{BALANCE, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS};
+use quorate_model::settings::{
+    BALANCE, COPY_RATE, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS,
+};
 use quorate_model::{
     Command, CommandError, DatabaseName, Facts, Feature, PartitionMap, SettingOwner, SqlError, lookup,
     setting_values,
@@ -186,7 +188,9 @@ impl AdminStatement for AlterSettings {
         let is_kept = |setting: &&Setting| {
             *is_all && setting.group != SettingGroup::Limits && before.own_setting(owner, setting).is_some()
         };
-        let kept = Vec::from_iter(owner.scope().settings().filter(is_kept).map(|setting| setting.name));
+        let mut kept =
+            Vec::from_iter(owner.scope().settings().filter(is_kept).map(|setting| setting.name.to_owned()));
+        kept.extend(before.own_parameters(owner).into_keys().filter(|_| *is_all));
         if !kept.is_empty() {
             session
                 .notice(format!("RESET ALL resets the tier and the limits; still set: {}", kept.join(", ")))
@@ -203,7 +207,7 @@ impl AdminStatement for AlterSettings {
             }
             let progress = if is_own_command { "SHOW CLUSTER" } else { "SHOW PARAMETERS" };
             session
-                .notice(format!("the change is applied in the background; {progress} shows what is pending"))
+                .notice(format!("the change is applied in the background; {progress} shows what is pending. If it needs a restart, a switchover aborts long transactions"))
                 .await;
         }
         if has(SettingGroup::Limits) && !(has_memory && changes.len() == 1) {
@@ -219,6 +223,7 @@ impl AdminStatement for AlterSettings {
                 _ if **setting == FAILOVER && value.as_deref() == Some("suspended") => {
                     "a lost primary is not replaced until RESET failover; quorate status shows this"
                 }
+                _ if **setting == COPY_RATE => "a copy that has begun keeps its rate",
                 _ if **setting == BALANCE
                     && value.as_deref() != Some("automatic")
                     && !after.fleet.plan.is_empty() =>

@@ -14,7 +14,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["CHECK", "CLUSTER"],
     permission: Permission::VIEWER,
     syntax: "CHECK CLUSTER",
-    help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups and versions",
+    help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups, versions and keys, and the map, databases and backups",
     example: "CHECK CLUSTER",
     parse: |_| Ok(Arc::new(CheckCluster)),
 };
@@ -22,7 +22,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COLUMNS: &[Column] = &[
     text(
         "check",
-        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations or access.",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, map, databases or backups.",
     ),
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
@@ -49,10 +49,11 @@ impl AdminStatement for CheckCluster {
         };
         let examination =
             |answer| if let Inspected::Examination(found) = answer { Some(found) } else { None };
-        let (vitals, examinations, throttles) = tokio::join!(
+        let (vitals, examinations, throttles, (map_fault, unwell)) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
             inspect_all(context, Inspection::Examine { round }, examination),
-            context.throttles(false)
+            context.throttles(false),
+            super::show_status::faults(session)
         );
         let heard = |answer| if let Inspected::Arrivals(nodes) = answer { Some(nodes) } else { None };
         let arrivals = inspect_all(context, Inspection::Arrivals { round }, heard).await;
@@ -61,6 +62,8 @@ impl AdminStatement for CheckCluster {
             examinations,
             arrivals,
             throttles,
+            map_fault,
+            unwell,
         };
         let rows = evaluate(&map, &found).into_iter();
         let rows =

@@ -57,13 +57,16 @@ impl AdminStatement for CreateDatabase {
         )
         .await?;
         check_features(&map, SettingScope::Database, &self.settings)?;
-        let Placement { nodes: placement, mut facts, warnings } =
-            if lookup::is_repeated(&map, self.key.as_ref()) {
-                Placement::default()
-            } else {
-                lookup::server(&map, &self.name.server)?;
-                session.layout(&map).await.place_database(&self.name, &values, &SpecialNeeds::default())?
-            };
+        let placed = if lookup::is_repeated(&map, self.key.as_ref()) {
+            Placement::default()
+        } else {
+            lookup::server(&map, &self.name.server)?;
+            session.layout(&map).await.place_database(&self.name, &values, &SpecialNeeds::default())?
+        };
+        if let Some(warning) = placed.lack_of_copies() {
+            session.send_notice(warning).await;
+        }
+        let Placement { nodes: placement, mut facts, warnings } = placed;
         session.warn_of(warnings).await;
         facts.extend(as_facts(&values));
         let (server, name) = (self.name.server.clone(), self.name.database.clone());

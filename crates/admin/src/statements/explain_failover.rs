@@ -2,9 +2,10 @@
 
 use super::StatementSpec;
 use crate::permission::Permission;
+use crate::problems::SUSPENDED;
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SqlError, lookup};
+use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SettingOwner, SqlError, lookup};
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,6 +54,9 @@ impl AdminStatement for ExplainFailover {
             session
                 .notice("but nothing fails over until the nodes have a majority and a leader".to_owned())
                 .await;
+        }
+        if map.is_failover_suspended(SettingOwner::Database(database)) {
+            session.notice(format!("but {SUSPENDED}")).await;
         }
         if let Some(warning) = session.layout(&map).await.lack_of_place(database) {
             session.warn(warning).await;

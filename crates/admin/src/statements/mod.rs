@@ -7,6 +7,7 @@ mod alter;
 mod backups;
 mod cancel_operation;
 mod check_cluster;
+mod check_database;
 mod create_database;
 mod create_server;
 mod drain;
@@ -26,7 +27,9 @@ mod parameters;
 mod passwords;
 pub mod pgbouncer;
 mod rebalance;
+mod rebuild_replica;
 mod reconnect;
+mod recover_cluster;
 mod refresh_collation;
 mod remove_node;
 mod select;
@@ -168,8 +171,11 @@ pub const STATEMENTS: &[StatementSpec] = &[
     wait_operation::SPEC,
     cancel_operation::SPEC,
     check_cluster::SPEC,
+    check_database::SPEC,
+    rebuild_replica::SPEC,
     explain_failover::SPEC,
     force_recover::SPEC,
+    recover_cluster::SPEC,
     drop_replica::SPEC,
     suspect_node::SPEC,
     superuser::SPEC,

@@ -104,7 +104,11 @@ fn rows(map: &PartitionMap, database: &Database, reports: &CapacityReports) -> V
             |id: ReplicaId| reports.get(&id).is_some_and(|copy| copy.report.run.is_responsive() && has(copy));
         let (state, detail) = match (rollbacks.get(name), describe(map, &step)) {
             (Some(rollback), _) => ("rolled back", Some(rollback.reason.clone())),
-            _ if database.copies().all(is_applied) => ("applied", None),
+            _ if database.copies().all(is_applied) => (
+                "applied",
+                name.contains('.')
+                    .then(|| "not checked: its extension logs a value that it refuses".to_owned()),
+            ),
             (None, (state, detail)) => (state, Some(detail)),
         };
         let server = map.servers.get(&database.server).map(|server| server.name.as_str());

@@ -31,13 +31,13 @@ const COLUMNS: &[Column] = &[
     int("pid", "The postmaster's process id, if it runs."),
     text("data_directory", "Its data directory."),
     text("socket", "The directory of its Unix socket."),
-    text("reason", "Why it is not running normally, or NULL."),
+    text("reason", "Why it is not running normally or is to be rebuilt, or NULL."),
     int(
         "replay_lag_bytes",
         "WAL that a standby knows of and has not replayed. NULL for a primary, like the next.",
     ),
     int("replay_lag_ms", "An estimate of how long that takes; 0 while it keeps up."),
-    text("progress", "The bytes and the time left of a copy, a rewind or a long replay, or NULL."),
+    text("progress", "The bytes and the time left of a copy, a rewind, a long replay or a scrub, or NULL."),
 ];
 
 async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -109,7 +109,10 @@ fn row(
         report.and_then(|r| r.pid).into(),
         report.map(|r| r.data_directory.as_str()).into(),
         report.map(|r| r.socket.as_str()).into(),
-        reason(replica, report).into(),
+        reason(replica, report)
+            .map(str::to_owned)
+            .or_else(|| Some(format!("to be rebuilt: {}", map.damage(database, id)?.reason)))
+            .into(),
         replay.map(|details| details.replay_lag_bytes).into(),
         replay.map(|details| details.replay_lag_ms).into(),
         report.and_then(ReplicaReport::progress).into(),

@@ -2,6 +2,8 @@
 
 use super::StatementSpec;
 use super::show_databases::shown_primary;
+use crate::checks;
+use crate::context::AdminContext;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
 use crate::problems::{ClusterSurvey, Complaint, SUSPENDED, Severity};
@@ -21,48 +23,88 @@ pub const SPEC: StatementSpec = show!(
     "sums the cluster up, and lists only the nodes and databases that have a problem, the worst first"
 );
 
+const NO_LEADER: &str = "waiting for a leader";
+
 const COLUMNS: &[Column] = &[
     text("subject", "cluster for the first row, then node or database."),
     text("name", "Its name."),
-    text("severity", "ok, note, degraded, or critical if something cannot be written or changed."),
-    text("state", "A word or two, such as no majority, down, closed, stalled or throttled."),
+    text(
+        "severity",
+        "ok, note, degraded, or critical if something cannot be written or changed, or has no sound replica.",
+    ),
+    text(
+        "state",
+        "A word or two, such as no majority, down, closed, stalled, throttled, damaged or wraparound.",
+    ),
     text("primary", "A database's primary's node, or NULL."),
     text("copies", "A database's working and wanted copies, as in 2/3."),
     text("detail", "The cluster's size, what is wrong with a node, or what a database waits for."),
 ];
+
+/// For `CHECK CLUSTER`: why there is no majority, and the databases that are unwell.
+pub(super) async fn faults(session: &StatementContext) -> (Option<String>, Vec<String>) {
+    if !session.catch_up().await {
+        return (
+            Some(session.context.reachability().await.shortfall().unwrap_or(NO_LEADER.to_owned())),
+            Vec::new(),
+        );
+    }
+    let unwell = |survey: &ClusterSurvey<'_>| {
+        let of = |database| {
+            survey.of_database(database).filter(|of| of.severity > Severity::Note && of.state != "throttled")
+        };
+        let describe = |database| {
+            of(database).map(|of| format!("{}: {}: {}", survey.map.full_name(database), of.state, of.detail))
+        };
+        survey.map.databases.values().filter_map(describe).collect()
+    };
+    (None, with_survey(session.context.as_ref(), &session.context.map(), true, unwell).await)
+}
+
+async fn with_survey<T>(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+    has_majority: bool,
+    judge: impl FnOnce(&ClusterSurvey<'_>) -> T,
+) -> T {
+    let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
+    let ((observations, reports, disks, throttles), pauses) =
+        tokio::join!(survey(context, map), inspect_all(context, Inspection::Pauses, paused));
+    judge(&ClusterSurvey {
+        map,
+        layout: &Layout::of(map, &observations),
+        ring: &context.ring(),
+        reports: &reports.into_values().flatten().map(|report| (report.replica, report)).collect(),
+        disks: &disks,
+        throttles: &throttles,
+        pauses: &pauses,
+        has_majority,
+        replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
+    })
+}
 
 async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
     let context = session.context.as_ref();
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
-    let ((observations, reports, disks, throttles), pauses) =
-        tokio::join!(survey(context, &map), inspect_all(context, Inspection::Pauses, paused));
-    let (layout, ring) = (Layout::of(&map, &observations), context.ring());
-    let reports = reports.into_values().flatten().map(|report| (report.replica, report)).collect();
-    let survey = ClusterSurvey {
-        map: &map,
-        layout: &layout,
-        ring: &ring,
-        reports: &reports,
-        disks: &disks,
-        throttles: &throttles,
-        pauses: &pauses,
-        has_majority,
-        replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
-    };
-    let mut found = complaints(&survey);
+    let mut found = with_survey(context, &map, has_majority, complaints).await;
     found.sort_by_key(|(severity, _)| Reverse(*severity));
     let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
     let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
         _ if !has_majority => {
-            let why =
-                context.reachability().await.shortfall().unwrap_or_else(|| "waiting for a leader".to_owned());
+            let found = context.reachability().await;
+            if let Some(advice) = found.shortfall().and(found.advice()) {
+                session.notice(advice).await;
+            }
+            let why = found.shortfall().unwrap_or(NO_LEADER.to_owned());
             let stale = format!("{why}. This is what {} knew last", context.config().name);
             ("critical", "no majority", stale)
         }
         worst => {
+            if let Some(lack) = checks::lack_of_backups(&map) {
+                session.send_notice(SqlError::notice(lack).hint(checks::BACKUPS_HINT)).await;
+            }
             let size = size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
             let is_suspended = map.is_failover_suspended(SettingOwner::Cluster);
             let size = if is_suspended { format!("{size}; {SUSPENDED}") } else { size };

@@ -2,10 +2,10 @@
 
 use super::{StatementSpec, sessions};
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
+use crate::result::{Column, ResultValue, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::{DatabaseName, SqlError, lookup};
+use quorate_model::{DatabaseName, InstanceRole, SqlError, Wraparound, lookup};
 use quorate_proxy::TICKET_LIFE;
 use std::sync::Arc;
 
@@ -28,8 +28,11 @@ pub const SPEC: StatementSpec = StatementSpec {
 };
 
 const COLUMNS: &[Column] = &[
-    text("url", "For psql. Its password works once, and cannot be shown again."),
-    text("valid_until", "The latest time for the login, in UTC."),
+    text(
+        "url",
+        "For psql. Its password works once, and cannot be shown again. If the database is closed or short of transaction ids, it names the local socket instead.",
+    ),
+    text("valid_until", "The latest time for the login, in UTC. NULL for the local socket."),
 ];
 
 #[derive(Debug)]
@@ -44,6 +47,37 @@ impl AdminStatement for GrantSuperuser {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
+        let own = session
+            .context
+            .own_reports()
+            .into_iter()
+            .find(|report| report.database == database.id && report.role == InstanceRole::Primary);
+        // The client port would hold the session back, or throttle it.
+        if let Some(report) = own.filter(|report| {
+            !report.gate.is_open()
+                || report
+                    .details
+                    .wraparound
+                    .as_ref()
+                    .is_some_and(|near| near.ids_left < Wraparound::SOFT_LIMIT)
+        }) {
+            session
+                .notice(
+                    "this address leads past Quorate, and works on this machine for the daemon's user"
+                        .to_owned(),
+                )
+                .await;
+            let url = format!(
+                "postgresql://quorate@/{}?host={}&options=-csynchronous_commit%3Dlocal",
+                encoded(&database.name),
+                encoded(&report.socket)
+            );
+            return Ok(StatementResult::Rows {
+                tag: "GRANT",
+                columns: COLUMNS,
+                rows: vec![vec![url.into(), ResultValue::Null]],
+            });
+        }
         let Some(node) = database.primary_node().and_then(|node| map.nodes.get(&node)) else {
             return Err(
                 SqlError::wrong_state(format!("{name} has no primary now")).hint("See EXPLAIN FAILOVER.")
@@ -65,4 +99,12 @@ impl AdminStatement for GrantSuperuser {
             rows: vec![vec![url.into(), until.into()]],
         })
     }
+}
+
+/// As a part of a URL.
+fn encoded(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }

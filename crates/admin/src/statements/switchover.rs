@@ -7,8 +7,8 @@ use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
 use quorate_model::{
-    Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SqlError, SwitchoverOptions, Term,
-    Unit, lookup,
+    Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SettingOwner, SqlError,
+    SwitchoverOptions, Term, Unit, lookup,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +99,16 @@ impl AdminStatement for Switchover {
             }
         }
         if let Some(record) = map.databases.get(&database) {
+            let is_lost =
+                record.primary_node().is_some_and(|node| !session.context.usable_nodes().contains(&node));
+            if is_lost
+                && map.is_failover_suspended(SettingOwner::Database(record))
+                && !lookup::is_repeated(&map, self.key.as_ref())
+            {
+                let message =
+                    format!("the primary of {} does not answer, and failover is suspended", self.name);
+                return Err(SqlError::wrong_state(message).hint("RESET failover lets a secondary take over."));
+            }
             // Without a target, any voter may become the primary.
             for node in record.current.voters.iter().filter_map(|voter| record.node_of(*voter)) {
                 if to.is_none_or(|to| to == node) {

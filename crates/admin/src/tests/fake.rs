@@ -198,7 +198,16 @@ impl AdminContext for FakeCluster {
 
     async fn reachability(&self) -> Reachability {
         let nodes = self.map().nodes.values().map(|node| (node.id, node.name.clone())).collect();
-        Reachability { nodes, answering: self.usable_nodes(), voters: (1..=3).map(NodeId).collect() }
+        Reachability {
+            nodes,
+            answering: self.usable_nodes(),
+            voters: (1..=3).map(NodeId).collect(),
+            copies: BTreeMap::new(),
+        }
+    }
+
+    async fn recover_map(&self, _lost: BTreeSet<NodeId>) -> Result<(), MapError> {
+        Err(MapError::Stopped)
     }
 
     async fn signers(&self) -> BTreeSet<NodeId> {

@@ -1,6 +1,5 @@
 //! Takes a base backup from a standby. It is complete by itself, and stores only the blocks that the last one lacks.
 
-mod checksum;
 mod files;
 pub mod manifest;
 mod packer;

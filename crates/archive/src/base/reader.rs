@@ -1,12 +1,12 @@
 //! Reads a running standby's data directory. Files may grow, shrink or vanish meanwhile, which replay mends. All of it blocks.
 
 use super::BaseProgress;
-use super::checksum::{self, PAGE_BYTES};
 use super::files::{self, CONTROL_FILE};
 use super::manifest::BLOCK_BYTES;
 use super::packer::Packer;
 use crate::error::{ArchiveError, ArchiveResult};
 use quorate_pg_files::no_links;
+use quorate_pg_files::page::{self, PAGE_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -133,7 +133,7 @@ fn first_bad_page(file: &File, offset: u64, first_page: u32, block: &mut [u8]) -
         block.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().zip(offset / PAGE_BYTES as u64..)
     {
         for _ in 0..REREADS {
-            if checksum::is_intact(page, first_page.wrapping_add(index as u32)) {
+            if page::is_intact(page, first_page.wrapping_add(index as u32)) {
                 continue 'pages;
             }
             std::thread::sleep(REREAD_PAUSE);

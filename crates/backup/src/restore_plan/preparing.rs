@@ -179,8 +179,9 @@ fn place(
     let needs = facts.get(NEEDS).into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect();
     let bytes = found.base_bytes + found.end.since(found.plan.log.start);
     let special = SpecialNeeds { needs, template: None, restored: Some((found.major, bytes)) };
-    let Placement { nodes, facts: first, warnings } =
-        cluster.layout.place_database(name, &objective.collect(), &special)?;
+    let placed = cluster.layout.place_database(name, &objective.collect(), &special)?;
+    notices.extend(placed.lack_of_copies());
+    let Placement { nodes, facts: first, warnings } = placed;
     notices.extend(warnings.iter().map(SqlError::from));
     // The indexes are sorted by the source's libraries, so its facts stay.
     let major = found.major;

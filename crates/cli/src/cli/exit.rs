@@ -9,7 +9,7 @@ pub const UNKNOWN_OUTCOME: u8 = 5;
 pub const BAD_CONFIG: u8 = 78;
 
 /// For the reference and the man page.
-pub const EXIT_CODES: [(u8, &str); 7] = [
+pub const EXIT_CODES: [(u8, &str); 8] = [
     (0, "Done, healthy, or stopped cleanly."),
     (FAILED, "Refused or failed. Of `status`: degraded. Of `doctor`: a check has failed."),
     (USAGE, "Wrong arguments."),
@@ -21,8 +21,12 @@ pub const EXIT_CODES: [(u8, &str); 7] = [
     (UNREACHED, "No node was reached."),
     (UNKNOWN_OUTCOME, "The outcome is unknown; what was begun goes on."),
     (
+        quorate_node::watchdog::STUCK_STATUS,
+        "A thread of the daemon was stuck. Its service manager starts it again.",
+    ),
+    (
         BAD_CONFIG,
-        "The daemon cannot run, and a restart will not help: its configuration is invalid, or it was removed.",
+        "The daemon cannot run, and a restart will not help: its configuration is invalid, it was removed, or it already runs elsewhere.",
     ),
 ];
 

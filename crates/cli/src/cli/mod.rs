@@ -72,6 +72,8 @@ pub enum CliCommand {
     Drop(orders::LossArgs),
     #[command(about = about("FORCE RECOVER DATABASE"))]
     ForceRecover(orders::RecoverArgs),
+    #[command(about = about("RECOVER CLUSTER"))]
+    RecoverCluster(orders::RecoverClusterArgs),
     /// Make this machine the first node of a new cluster.
     Init(init::InitArgs),
     /// Add this machine to a cluster, or let it replace a lost one.
@@ -171,6 +173,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Cancel(args) => block_on(orders::cancel(args)),
         CliCommand::Drop(args) => block_on(orders::drop_database(args)),
         CliCommand::ForceRecover(args) => block_on(orders::force_recover(args)),
+        CliCommand::RecoverCluster(args) => block_on(orders::recover_cluster(args)),
         CliCommand::Availability(args) => block_on(admin::availability(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),

@@ -4,10 +4,10 @@ use super::exit::{self, BAD_CONFIG};
 use super::remains::unfinished_marker;
 use clap::Args;
 use quorate_config::{Config, DEFAULT_PATH};
-use quorate_node::app::{self, FirstDatabase, Unstartable};
+use quorate_node::app::{self, CONTROL_THREADS, FirstDatabase, Unstartable};
 use quorate_node::exclusive::ExclusiveUse;
 use quorate_node::restart::supervisor;
-use quorate_node::telemetry;
+use quorate_node::{telemetry, volumes};
 use rustix::process::{Resource, Rlimit};
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<()> {
         .filter(|name| !name.is_empty())
         .map(|name| FirstDatabase::new(&name, args.create_user.as_deref(), password.as_deref()));
     let first = first.transpose().map_err(|error| exit::with(BAD_CONFIG, error))?;
+    volumes::check(&config)?;
     let _held = ExclusiveUse::acquire(&config)?;
     let outcome = control_runtime()?.block_on(app::run(config, first));
     outcome.map_err(|error| if error.is::<Unstartable>() { exit::with(BAD_CONFIG, error) } else { error })
@@ -50,7 +51,11 @@ fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     const AHEAD: i32 = 5;
     let nice = rustix::process::getpriority_process(None).unwrap_or_default() - AHEAD;
     let go_ahead = move || _ = rustix::process::setpriority_process(None, nice);
-    tokio::runtime::Builder::new_multi_thread().on_thread_start(go_ahead).enable_all().build()
+    tokio::runtime::Builder::new_multi_thread()
+        .thread_name(CONTROL_THREADS)
+        .on_thread_start(go_ahead)
+        .enable_all()
+        .build()
 }
 
 /// Ends as the last daemon has, so that the service manager does what it would have done for that one.

@@ -1,4 +1,4 @@
-//! The commands that order something for one database, and follow the operation.
+//! The commands that order something for a database or its map, and follow the operation.
 
 use super::admin::{follow, run};
 use super::client::{AdminConnection, ClientArgs};
@@ -89,6 +89,15 @@ pub struct RecoverArgs {
 }
 
 #[derive(Args)]
+pub struct RecoverClusterArgs {
+    /// The name of the node that is asked, instead of being asked for it.
+    #[arg(long, value_name = "NODE")]
+    yes: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
 pub struct OperationArgs {
     /// Its id, as in op7.
     operation: String,
@@ -130,20 +139,45 @@ impl WaitArgs {
 
 impl LossArgs {
     fn confirm(&self, loss: &str) -> anyhow::Result<()> {
-        let name = &self.order.database.typed;
-        let mut typed = self.yes.clone().unwrap_or_default();
-        if self.yes.is_none() && std::io::stdin().is_terminal() {
-            say(&format!("{loss} Type {name} to go on:"));
-            std::io::stdin().read_line(&mut typed)?;
-        }
-        match typed.trim() == name {
-            true => Ok(()),
-            false => Err(exit::with(
-                exit::USAGE,
-                format!("nothing was changed; hint: {loss} Confirm with --yes {name}"),
-            )),
-        }
+        confirm(loss, &self.order.database.typed, self.yes.as_deref())
     }
+}
+
+/// Succeeds if `name` is typed, or was given with `--yes`.
+fn confirm(loss: &str, name: &str, yes: Option<&str>) -> anyhow::Result<()> {
+    let mut typed = yes.unwrap_or_default().to_owned();
+    if yes.is_none() && std::io::stdin().is_terminal() {
+        say(&format!("{loss} Type {name} to go on:"));
+        std::io::stdin().read_line(&mut typed)?;
+    }
+    match typed.trim() == name {
+        true => Ok(()),
+        false => Err(exit::with(
+            exit::USAGE,
+            format!("nothing was changed; hint: {loss} Confirm with --yes {name}"),
+        )),
+    }
+}
+
+pub async fn recover_cluster(RecoverClusterArgs { yes, client }: RecoverClusterArgs) -> anyhow::Result<()> {
+    let connection = AdminConnection::open(&client).await?;
+    let [plan] = connection.tables(["RECOVER CLUSTER DRY RUN"]).await?;
+    client.common.output.table(&plan)?;
+    let node = plan.records().first().map(|map| map.text("name").to_owned()).unwrap_or_default();
+    confirm(
+        "This cannot be undone, and the nodes that do not answer must be switched off.",
+        &node,
+        yes.as_deref(),
+    )?;
+    let [done] = connection.tables(["RECOVER CLUSTER ACCEPT DATA LOSS"]).await?;
+    if done.rows != plan.rows {
+        say("the cluster has changed meanwhile; this was done instead:");
+        client.common.output.table(&done)?;
+    }
+    say(&format!(
+        "the map of {node} is now the cluster's; quorate status tells what each database waits for"
+    ));
+    Ok(())
 }
 
 pub async fn switchover(args: SwitchoverArgs) -> anyhow::Result<()> {

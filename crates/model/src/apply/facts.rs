@@ -1,6 +1,7 @@
 //! The commands that set facts and cluster settings.
 
-use crate::facts::MAX_FACTS_BYTES;
+use crate::facts::{MAX_FACTS_BYTES, WANTED_COPIES};
+use crate::map::MAX_REPLICAS;
 use crate::{CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap};
 
 impl PartitionMap {
@@ -39,6 +40,11 @@ impl PartitionMap {
         let facts = merged(None, facts)?;
         let applied = create(self)?;
         if let CommandResult::Operation { database, .. } = applied {
+            if let Some((record, copies)) =
+                self.databases.get_mut(&database).zip(WANTED_COPIES.of(Some(&facts)))
+            {
+                record.copies = record.copies.max(copies.min(MAX_REPLICAS as u64) as u32);
+            }
             self.database_facts.insert(database, facts);
         }
         Ok(applied)

@@ -10,6 +10,7 @@ mod names;
 mod nodes;
 mod objectives;
 mod operations;
+mod recovery;
 mod restores;
 mod roles;
 mod servers;

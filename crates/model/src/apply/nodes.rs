@@ -117,6 +117,9 @@ impl PartitionMap {
     }
 
     pub(super) fn cancel_removal(&mut self, node: NodeId) -> Applied {
+        if self.roster.removed.contains(&node) {
+            return Err(CommandError::WrongPhase(format!("{} is shut out for good", self.name_of(node))));
+        }
         if !self.roster.leaving.remove(&node) {
             return Err(CommandError::WrongPhase(format!("{} is not being removed", self.name_of(node))));
         }

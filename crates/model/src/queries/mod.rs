@@ -3,6 +3,7 @@
 mod access_rules;
 mod backup_queries;
 pub mod capacity;
+pub mod damage;
 mod features;
 pub mod lookup;
 pub mod needs;

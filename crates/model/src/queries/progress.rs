@@ -1,4 +1,4 @@
-//! The progress of a copy or of replay, in words.
+//! The progress of a copy, of replay or of a scrub, in words.
 
 use crate::{CopyProgress, ReplicaDetails, ReplicaReport, Unit};
 
@@ -8,14 +8,16 @@ impl CopyProgress {
         let left = u128::from(self.total_bytes.saturating_sub(self.done_bytes)) * u128::from(self.elapsed_ms);
         Some(left.checked_div(self.done_bytes.into())?.div_ceil(1_000) as u64)
     }
-}
 
-impl std::fmt::Display for CopyProgress {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of {} copied", Unit::Bytes.show(self.done_bytes), Unit::Bytes.show(self.total_bytes))?;
+    fn describe(&self, verb: &str) -> String {
         let left =
             self.seconds_left().map(|seconds| Unit::Milliseconds.show(seconds.max(1).saturating_mul(1_000)));
-        left.map_or(Ok(()), |left| write!(f, ", about {left} left"))
+        let left = left.map(|left| format!(", about {left} left")).unwrap_or_default();
+        format!(
+            "{} of {} {verb}{left}",
+            Unit::Bytes.show(self.done_bytes),
+            Unit::Bytes.show(self.total_bytes)
+        )
     }
 }
 
@@ -25,6 +27,7 @@ impl ReplicaReport {
         let ReplicaDetails { replay_lag_bytes, replay_lag_ms, copy, .. } = self.details;
         let (bytes, time) = (Unit::Bytes.show(replay_lag_bytes), Unit::Milliseconds.show(replay_lag_ms));
         let lag = (replay_lag_ms >= 1_000).then(|| format!("{bytes} of WAL to replay, about {time}"));
-        copy.map(|copy| copy.to_string()).or(lag)
+        let scrub = self.details.scrub.map(|scrub| format!("scrub: {}", scrub.describe("read")));
+        copy.map(|copy| copy.describe("copied")).or(lag).or(scrub)
     }
 }

@@ -8,6 +8,7 @@ pub mod lease;
 pub mod lsn;
 pub mod operation;
 pub mod position;
+pub mod relation;
 pub mod report;
 
 pub use database_table::DatabaseTable;

@@ -55,13 +55,37 @@ pub struct ReplicaDetails {
     pub copy: Option<CopyProgress>,
     #[serde(skip_serializing_if = "is_default")]
     pub parameters: ParameterReport,
+    /// Of a primary, like the next.
+    #[serde(skip_serializing_if = "is_default")]
+    pub scrub: Option<CopyProgress>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub wraparound: Option<Wraparound>,
+}
+
+/// Of a database whose transaction ids are old enough for a warning.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wraparound {
+    /// Transaction or multixact ids, whichever are fewer.
+    pub ids_left: u64,
+    /// The oldest transaction, which holds vacuum back.
+    pub blocker: Option<String>,
+}
+
+impl Wraparound {
+    pub const WARN_AT_AGE: u64 = 1_000_000_000;
+    /// With fewer ids left, tenants cannot insert or update, and then cannot write. The rest is for elections.
+    pub const SOFT_LIMIT: u64 = 30_000_000;
+    pub const HARD_LIMIT: u64 = 10_000_000;
+    /// PostgreSQL gives out none of the last three million, and a new primary has to write.
+    pub const ELECTION_LIMIT: u64 = 3_100_000;
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Of a base backup or a rewind.
+/// Of a base backup, a rewind or a scrub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyProgress {

@@ -55,6 +55,10 @@ pub const FIXED_PARAMETERS: &[(&[&str], &str)] = &[
         "clients connect to Quorate, and only Quorate connects to PostgreSQL",
     ),
     (
+        &["block_size", "data_checksums", "segment_size", "wal_block_size", "wal_segment_size"],
+        "the format of the database's files has it",
+    ),
+    (
         &[
             "data_directory",
             "config_file",

@@ -111,6 +111,10 @@ settings! {
     FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication, needs FailoverSettings;
     /// Writers are slowed so that each secondary can replay its WAL within this time.
     RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication, needs FailoverSettings;
+    /// How often all pages of all replicas are read and checked.
+    SCRUB_INTERVAL "scrub_interval": Seconds(0, 366 * 86_400) = "604800", INHERITED, Replication, needs Repair;
+    /// How fast each node reads for scrubs.
+    SCRUB_RATE "scrub_rate": Quantity(BytesPerSecond, MB, 1 << 34) = "20971520", CLUSTER, Replication, needs Repair;
     // The range of pg_basebackup's --max-rate.
     /// How fast a new replica copies the data files.
     COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication, needs FailoverSettings;

@@ -119,11 +119,13 @@ impl AdminContext for AdminService {
     async fn reachability(&self) -> Reachability {
         let nodes =
             self.link.directory.addresses().into_iter().map(|(node, known)| (node, known.name)).collect();
-        Reachability {
-            nodes,
-            answering: self.map.answering(REPORTS_DEADLINE).await,
-            voters: self.map.voters(),
-        }
+        let (answering, copies) =
+            tokio::join!(self.map.answering(REPORTS_DEADLINE), self.map.copies(REPORTS_DEADLINE));
+        Reachability { nodes, answering, voters: self.map.voters(), copies }
+    }
+
+    async fn recover_map(&self, lost: BTreeSet<NodeId>) -> Result<(), MapError> {
+        self.map.recover(lost).await
     }
 
     async fn signers(&self) -> BTreeSet<NodeId> {

@@ -3,10 +3,12 @@
 use super::NodeSettings;
 use crate::config::Config;
 use crate::isolation;
+use quorate_admin::checks::KEY_FACT;
 use quorate_model::access::TLS_SETTING;
 use quorate_model::{Command, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
+use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +22,8 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
     facts.extend(postgres.offers());
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
+    let digest = fingerprint(&[b"cluster key", &plan.cluster_key[..]].concat());
+    facts.insert(KEY_FACT.to_owned(), digest[..4].iter().map(|byte| format!("{byte:02x}")).collect());
     let is_exposed = [config.listen.client, config.listen.admin].iter().any(|port| !port.ip().is_loopback());
     let of_isolation = [
         (isolation::FAULTY_POSTGRES_FACT, isolation::faulty_postgres(postgres.versions())),

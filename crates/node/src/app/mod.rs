@@ -23,7 +23,7 @@ pub use control::Platform;
 pub use first_database::FirstDatabase;
 pub use quorate_control as control;
 use quorate_control::bridges;
-pub use run::{Unstartable, run};
+pub use run::{CONTROL_THREADS, Unstartable, run};
 use streams::StreamRuntime;
 
 use crate::availability::Measurement;
@@ -32,7 +32,9 @@ use crate::directory::Directory;
 use crate::directory::stored::StoredMembers;
 use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
+use crate::enrolment::standing::{self, Standing};
 use crate::governor::{self, Condition, GovernorParts};
+use crate::watchdog::Watchdog;
 use quorate_backup::BackupParts;
 use quorate_clock::unix_ms;
 use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap, Release};
@@ -83,6 +85,7 @@ pub struct NodeSettings {
     pub throttle: ThrottleConfig,
     /// For `/healthz`.
     pub condition: tokio::sync::watch::Sender<Condition>,
+    pub watchdog: Arc<Watchdog>,
 }
 
 /// A node whose peer port, map and ring run. It may still be waiting for a majority.
@@ -135,6 +138,17 @@ pub async fn open(
     let streams = StreamRuntime::start(plan.workers)?;
     let peers = Peers::with_streams(identity.clone(), BTreeMap::new(), streams.handle());
     let directory = Directory::new(config, peers.clone(), unix_ms());
+    plan.watchdog.watch(streams::THREADS, streams.handle());
+    match standing::ask(config, identity.clone()).await {
+        Standing::Unchallenged => {}
+        Standing::Removed => directory.removed.cancel(),
+        Standing::RunsAt(address) => {
+            let hint = "this is a copy of that node's files; stop one of the two. A further machine needs quorate join";
+            return Err(
+                Unstartable(format!("node {} already runs at {address}; hint: {hint}", config.name)).into()
+            );
+        }
+    }
     let listener = TcpListener::bind(plan.peer_listen).await?;
     // Outlives `stop`: while instances stop, their walsenders still ship the end of the log.
     let transport_stop = CancellationToken::new();
@@ -186,6 +200,7 @@ pub async fn open(
     };
     let (ring, ring_events) = Ring::start(ring_config, leases.clone(), stop).await?;
     directory.attach(ring.clone());
+    ring.runtime().into_iter().for_each(|runtime| plan.watchdog.watch("ring", runtime));
 
     let link = EnrolmentLink { identity, directory };
     let (own, serving) = (Arc::new(config.clone()), OnceLock::new());
@@ -256,6 +271,9 @@ impl App {
             environment: environment.collect(),
         };
         let backups = quorate_backup::start(backed_up, &stop)?;
+        for (name, runtime) in backups.runtimes() {
+            plan.watchdog.watch_background(name, runtime);
+        }
         let measurement = Measurement::resume(node, &map.last_known(), &plan.data_dir);
         measurement.start(map.clone(), peers.clone(), agent.clone(), gates.clone(), &stop);
         let governed = GovernorParts {
@@ -300,6 +318,9 @@ impl App {
             admission,
             stop.clone(),
         )?;
+        for (name, runtime) in proxy.runtimes() {
+            plan.watchdog.watch(name, runtime.clone());
+        }
         tenancy::start(&self.operator, gates.clone(), proxy.session_control(), plan.disks, &stop);
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {

@@ -12,6 +12,7 @@ use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
 use crate::metrics::{DatabaseMetrics, MetricsPage};
 use crate::restart::Restarter;
+use crate::watchdog::Watchdog;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
 use quorate_clock::unix_ms;
@@ -33,10 +34,13 @@ use tokio_util::sync::CancellationToken;
 /// Admin logins wait this long for a starting node, so that a script that starts one finds it serving.
 const ADMIN_DELAY: Duration = Duration::from_secs(2);
 
+/// The name of the threads of the runtime that [`run`] is called on.
+pub const CONTROL_THREADS: &str = "control";
+
 /// An error that the next start would meet again.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Unstartable(String);
+pub struct Unstartable(pub(super) String);
 
 /// Runs until SIGTERM or SIGINT, or until the node is removed from its cluster or ordered to restart.
 pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
@@ -56,7 +60,11 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let disks = DiskMonitor::watch(disks::places(&config));
     let node = config.name.clone();
     let condition = watch::Sender::default();
+    let patience = Duration::from_millis(Timers::following(config.timings.suspect_after_ms).patience());
+    let watchdog = Watchdog::start(patience, stop.clone())?;
+    watchdog.watch(CONTROL_THREADS, tokio::runtime::Handle::current());
     let health = HealthPage {
+        watchdog: watchdog.clone(),
         condition: condition.subscribe(),
         node,
         readiness: readiness.subscribe(),
@@ -79,7 +87,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let plan = plan(&config, disks.clone(), condition)?;
+    let plan = plan(&config, disks.clone(), condition, watchdog)?;
     let door = plan.door.clone();
     let tls = door.tls.clone();
     let (app, unserved) =
@@ -272,6 +280,7 @@ fn plan(
     config: &Config,
     disks: Arc<DiskMonitor>,
     condition: watch::Sender<Condition>,
+    watchdog: Arc<Watchdog>,
 ) -> anyhow::Result<NodeSettings> {
     let listen = &config.listen;
     let timings = &config.timings;
@@ -321,5 +330,6 @@ fn plan(
         },
         throttle: config.throttle.clone(),
         condition,
+        watchdog,
     })
 }

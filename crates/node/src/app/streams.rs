@@ -6,13 +6,15 @@
 use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
 
+pub const THREADS: &str = "streams";
+
 pub struct StreamRuntime(Option<Runtime>);
 
 impl StreamRuntime {
     pub fn start(threads: usize) -> io::Result<StreamRuntime> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads.max(1))
-            .thread_name("streams")
+            .thread_name(THREADS)
             .enable_all()
             .build()?;
         Ok(StreamRuntime(Some(runtime)))

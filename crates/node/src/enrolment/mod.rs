@@ -6,4 +6,5 @@ pub mod certificates;
 pub mod greeter;
 pub mod link;
 pub mod service;
+pub mod standing;
 pub mod wire;

@@ -73,6 +73,7 @@ impl EnrolmentService {
         match request {
             // Clusters that share an authority share ids too, so this comes before all that concerns an id.
             EnrolmentRequest::Greet { cluster: Some(theirs), .. }
+            | EnrolmentRequest::Addresses { cluster: theirs }
                 if link.identity.cluster().is_some_and(|ours| ours != theirs) =>
             {
                 Err(Refused("it belongs to another cluster".to_owned()))
@@ -91,6 +92,7 @@ impl EnrolmentService {
                 tokio::spawn(async move { directory.resolve(&address).await });
                 Ok(EnrolmentResponse::Book(link.directory.stored().book))
             }
+            EnrolmentRequest::Addresses { .. } => Ok(EnrolmentResponse::Book(link.directory.stored().book)),
             EnrolmentRequest::Renew { lifetime_s, host } => {
                 let CertificateFacts { public_key, mut hosts, .. } = certificate;
                 if let Some(host) = host {

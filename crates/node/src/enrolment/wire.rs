@@ -23,6 +23,8 @@ pub enum EnrolmentRequest {
     Join { secret: TokenSecret, public_key: Vec<u8>, step: JoinStep },
     /// From a node: a certificate for this other key, with the node's hosts, to show to clients. Since 0.7.
     SignForClients { public_key: Vec<u8> },
+    /// From a node that has not announced itself yet: where are all nodes, this one included? Since 0.9.
+    Addresses { cluster: ClusterId },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -62,6 +62,12 @@ const REPLAY_LAG: SeriesSpec = SeriesSpec {
 };
 const REPLAY_LAG_BYTES: SeriesSpec =
     SeriesSpec { name: "quorate_replica_replay_lag_bytes", help: "The size of that WAL.", ..LAG };
+const DAMAGED: SeriesSpec =
+    gauge_of("quorate_database_damaged_replicas", "Its replicas that are known to be damaged.");
+const SCRUBBED: SeriesSpec = gauge_of(
+    "quorate_database_scrubbed_timestamp_seconds",
+    "When its last scrub ended. Absent before the first.",
+);
 const RECOVERY_TIME: SeriesSpec =
     gauge_of("quorate_database_recovery_time_seconds", "Its `recovery_time`. Absent if that is `never`.");
 const COMMIT_WAIT: SeriesSpec = gauge_of(
@@ -90,7 +96,7 @@ const SESSION_WAIT: SeriesSpec = SeriesSpec {
 };
 
 /// For the reference.
-pub const DATABASE_SERIES: [SeriesSpec; 15] = [
+pub const DATABASE_SERIES: [SeriesSpec; 17] = [
     OPEN,
     COPIES,
     WANTED,
@@ -99,6 +105,8 @@ pub const DATABASE_SERIES: [SeriesSpec; 15] = [
     LAG,
     REPLAY_LAG,
     REPLAY_LAG_BYTES,
+    DAMAGED,
+    SCRUBBED,
     RECOVERY_TIME,
     COMMIT_WAIT,
     ID_AGE,
@@ -200,6 +208,11 @@ impl DatabaseMetrics {
             page.add(&OPEN, &labels, u8::from(is_open));
             page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
             page.add(&WANTED, &labels, database.copies);
+            let damage = map.damaged(database).filter_map(|replica| map.damage(database, replica));
+            page.add(&DAMAGED, &labels, damage.filter(|damage| !damage.is_requested).count());
+            if let Some(scrub) = map.scrub_record(database) {
+                page.add(&SCRUBBED, &labels, scrub.ended_ms / 1_000);
+            }
             page.add(
                 &FAILOVERS,
                 &labels,

@@ -1,7 +1,8 @@
 //! Answers the startup checks of other nodes.
 
-use crate::rollback::{Acknowledgements, KnownVoters};
+use crate::rollback::{Acknowledgements, KnownVoters, OUTDATED_INCARNATION};
 use crate::store::{LogStore, PublishedMap};
+use crate::types::LogId;
 use crate::wire::{MapRequest, MapResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,6 +28,7 @@ impl Handler for StartupResponder {
             MapRequest::Evidence => evidence(&self.log, &self.acknowledged, from, self.voters.clone()),
             MapRequest::Announce { incarnation } => record_incarnation(&self.log, from, incarnation).await,
             MapRequest::Status => MapResponse::Status { initialised: !self.is_empty },
+            MapRequest::LogEnd => log_end(&self.log, self.voters.as_of),
             _ => MapResponse::Uncertain,
         }))
     }
@@ -41,7 +43,13 @@ pub(crate) fn last_incarnation(
 ) -> MapResponse {
     // The log is not applied until Raft runs.
     let registered = shown.map.borrow().nodes.contains_key(&from) || log.registers(from);
-    MapResponse::LastIncarnation { incarnation: log.incarnation_of(from), registered, initialised, leads }
+    // The copy of a removed node is outdated for good, so a former majority does not form again.
+    let incarnation = if shown.is_removed(from) { Some(u64::MAX / 2) } else { log.incarnation_of(from) };
+    MapResponse::LastIncarnation { incarnation, registered, initialised, leads }
+}
+
+pub(crate) fn log_end(log: &LogStore, last: Option<LogId>) -> MapResponse {
+    MapResponse::LogEnd { last, is_outdated: log.incarnation() == Some(OUTDATED_INCARNATION) }
 }
 
 pub(crate) fn evidence(

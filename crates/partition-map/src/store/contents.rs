@@ -1,8 +1,9 @@
 //! The persistent state and the writes that change it, independent of the medium.
 
 use super::error::DiskError;
+use crate::state::MapState;
 use crate::types::{LogId, RaftEntry, Vote};
-use openraft::{EmptyNode, SnapshotMeta};
+use openraft::{EmptyNode, EntryPayload, SnapshotMeta};
 use quorate_model::{ClusterId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -79,6 +80,22 @@ impl StoreContents {
     /// The last entry, which may be in a snapshot behind which the log was not purged yet.
     pub(super) fn last(&self) -> Option<LogId> {
         self.log.last().max(self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
+    }
+
+    /// The snapshot with the entries up to `last` applied. Its membership and position stay the snapshot's.
+    pub(super) fn state_at(&self, last: Option<LogId>) -> Result<MapState, DiskError> {
+        let state = self.snapshot.as_ref().map(|held| MapState::decode(&held.data)).transpose();
+        let mut state = state.map_err(DiskError::Content)?.unwrap_or_default();
+        let (applied, last) = (state.last_applied.map(|id| id.index), last.map(|id| id.index));
+        for (index, held) in &self.log.entries {
+            if let EntryPayload::Normal(proposals) = &held.entry.payload
+                && applied < Some(*index)
+                && Some(*index) <= last
+            {
+                proposals.0.iter().for_each(|proposal| drop(state.apply(proposal.clone())));
+            }
+        }
+        Ok(state)
     }
 
     /// Whether there is no Raft state.

@@ -2,8 +2,8 @@
 
 use super::contents::{DiskWrite, FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode, encode};
 use super::error::DiskError;
-use super::redb2;
 use super::reserve::Reserve;
+use super::{damage, redb2};
 use quorate_model::NodeId;
 use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
@@ -40,7 +40,17 @@ impl MapFile {
             // interrupted.
             return Ok((MapFile::rewrite(path, node, &StoreContents::default())?, StoreContents::default()));
         }
-        match MapFile::at(path, node) {
+        let read = || {
+            let disk = MapFile::at(path, node)?;
+            Ok((load(&disk.database)?, disk))
+        };
+        match damage::catch_panic(read) {
+            Err(error) if error.is_damage() => {
+                let aside = path.with_extension("damaged");
+                tracing::error!(%node, %error, "{} is damaged; it is kept as {}, and this node gets the cluster map from the others", path.display(), aside.display());
+                std::fs::rename(path, aside)?;
+                MapFile::open(path, node)
+            }
             Err(DiskError::Older) => {
                 let loaded = redb2::read(path, node)?;
                 let disk = MapFile::rewrite(path, node, &loaded)?;
@@ -48,10 +58,9 @@ impl MapFile {
                 Ok((disk, loaded))
             }
             Err(error) => Err(error),
-            Ok(disk) => {
+            Ok((loaded, disk)) => {
                 // The last daemon may have ended between a rename and its flush.
                 flush_directory(path)?;
-                let loaded = load(&disk.database)?;
                 Ok((disk, loaded))
             }
         }
@@ -77,7 +86,9 @@ impl MapFile {
         // Its directory is closed too, in case this fails.
         let _ = file.set_permissions(PermissionsExt::from_mode(0o600));
         let backend = FileBackend::new(file.try_clone()?);
-        let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
+        let mut database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
+        // Reads do not verify checksums.
+        database.check_integrity()?;
         let disk = MapFile { database, reserve: Reserve::of(file) };
         let write = disk.begin()?;
         {
@@ -224,6 +235,30 @@ mod tests {
         let refused = MapFile::open(&path, NodeId(2)).err().unwrap();
         assert_eq!(refused.to_string(), "it is of node 1, not 2");
         MapFile::open(&path, NodeId(1)).unwrap();
+    }
+
+    #[test]
+    fn a_damaged_file_is_set_aside_or_read_as_it_was() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("map.redb");
+        let peers = BTreeMap::from_iter((0..2_000).map(|id| (NodeId(id), id)));
+        let (disk, _) = MapFile::open(&path, NodeId(1)).unwrap();
+        disk.commit(&[DiskWrite::PeerIncarnations(peers.clone())]).unwrap();
+        drop(disk);
+        let sound = std::fs::read(&path).unwrap();
+        let used = Vec::from_iter((0..sound.len()).filter(|at| sound[*at] != 0));
+        let flip = |at: &usize| [&sound[..*at], &[sound[*at] ^ 4], &sound[at + 1..]].concat();
+        let zeroed = [&sound[..4_096], &vec![0; sound.len() - 4_096]].concat();
+        let cut = [100, 5_000, sound.len() / 2].map(|length| sound[..length].to_vec());
+        let mut set_aside = 0;
+        for damaged in used.iter().step_by(used.len() / 25).map(flip).chain([zeroed]).chain(cut) {
+            std::fs::write(&path, damaged).unwrap();
+            let read = MapFile::open(&path, NodeId(1)).unwrap().1.log.peer_incarnations;
+            let is_aside = std::fs::remove_file(path.with_extension("damaged")).is_ok();
+            assert!(if is_aside { read.is_empty() } else { read == peers });
+            set_aside += u32::from(is_aside);
+        }
+        assert!(set_aside >= 5, "{set_aside}");
     }
 
     /// Runs again in a process whose limit on file sizes ends it while it creates the file.

@@ -1,6 +1,7 @@
 //! Errors of the store.
 
 use redb::DatabaseError;
+use std::io::ErrorKind;
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,19 @@ pub(crate) enum DiskError {
     /// Release 0.1 wrote the file.
     #[error("it has the form of an earlier release")]
     Older,
+}
+
+impl DiskError {
+    /// Contents that have the right checksums and cannot be decoded are no damage: a later release wrote them.
+    pub(super) fn is_damage(&self) -> bool {
+        let DiskError::Redb(error) = self else { return false };
+        match error.as_ref() {
+            redb::Error::Io(error) => {
+                matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+            }
+            error => matches!(error, redb::Error::Corrupted(_)),
+        }
+    }
 }
 
 macro_rules! from_redb {

@@ -28,6 +28,10 @@ impl PublishedMap {
         PublishedMap { map: watch::Sender::default(), applied: watch::Sender::default() }
     }
 
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.map.borrow().roster.removed.contains(&node)
+    }
+
     /// Sends the map before the index, so that a reader woken by the index finds the matching map. Skips the
     /// older states that a reopened store replays.
     fn publish(&self, state: &MapState) {

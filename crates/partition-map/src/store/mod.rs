@@ -11,11 +11,13 @@
 //! ```
 
 mod contents;
+mod damage;
 mod disk;
 mod error;
 mod log;
 mod machine;
 mod memory;
+mod recovery;
 mod redb2;
 mod reserve;
 mod writer;
@@ -30,7 +32,6 @@ use crate::state::MapState;
 use contents::{Log, StoreContents};
 use disk::MapFile;
 use machine::{CurrentSnapshot, SnapshotStatus};
-use openraft::EntryPayload;
 use quorate_model::{NodeId, PartitionMap};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -47,6 +48,7 @@ pub(crate) enum StoreLocation {
 }
 
 /// An open store. Raft owns its state machine.
+#[derive(Clone)]
 pub(crate) struct Store {
     place: StoreLocation,
     node: NodeId,
@@ -104,18 +106,8 @@ impl Store {
 
     /// The map as of the last entry that this store knows to be committed.
     pub(crate) async fn stored_map(&self) -> Arc<PartitionMap> {
-        let StoreContents { log, snapshot } = self.loaded().await;
-        let mut state = snapshot.and_then(|held| MapState::decode(&held.data).ok()).unwrap_or_default();
-        let (applied, committed) = (state.last_applied.map(|id| id.index), log.committed.map(|id| id.index));
-        for (index, held) in log.entries {
-            if let EntryPayload::Normal(proposals) = held.entry.payload
-                && applied < Some(index)
-                && Some(index) <= committed
-            {
-                proposals.0.into_iter().for_each(|proposal| drop(state.apply(proposal)));
-            }
-        }
-        state.map
+        let contents = self.loaded().await;
+        contents.state_at(contents.log.committed).unwrap_or_default().map
     }
 
     async fn loaded(&self) -> StoreContents {

@@ -36,6 +36,8 @@ pub enum Scenario {
     SlowReplay,
     /// All nodes are starved of processor time for twenty seconds.
     Overload,
+    /// Two of the map's three voters are lost, the third recovers the cluster, and then they come back.
+    LostMajority,
 }
 
 type Played = Result<(), Interrupted>;
@@ -43,7 +45,7 @@ type Played = Result<(), Interrupted>;
 impl Scenario {
     pub fn shape(self) -> ClusterShape {
         let (nodes, map_voters) = match self {
-            Scenario::LostMachines => (5, 3),
+            Scenario::LostMachines | Scenario::LostMajority => (5, 3),
             Scenario::StaleElection => (5, 5),
             Scenario::RebuiltVoter | Scenario::StaleEntry => (4, 3),
             _ => (3, 3),
@@ -65,6 +67,7 @@ impl Scenario {
             Scenario::SlowFlushes => slow_flushes,
             Scenario::SlowReplay => slow_replay,
             Scenario::Overload => overload,
+            Scenario::LostMajority => lost_majority,
         };
         let played = Stage::new(world).and_then(|mut stage| {
             stage.pass(300, 900)?;
@@ -101,6 +104,23 @@ fn lost_machines(s: &mut Stage) -> Played {
     s.until(|s| s.world.all_healthy())?;
     s.lose_for_good(s.primary);
     Ok(())
+}
+
+/// Is played to its end only if the former majority stays out.
+fn lost_majority(s: &mut Stage) -> Played {
+    let (survivor, lost) = match s.world.dice.below(3) {
+        0 => (s.primary, s.voters),
+        _ => (s.voters[0], [s.primary, s.voters[1]]),
+    };
+    lost.iter().for_each(|node| s.crash(*node));
+    s.pass(1_000, 3_000)?;
+    s.recover_map(survivor, lost);
+    s.until(|s| s.world.all_healthy() && s.elections() > 0)?;
+    lost.iter().for_each(|node| s.restart(*node));
+    s.pass(3_000, 5_000)?;
+    let stayed_out = lost.iter().all(|node| s.is_outside_map(*node));
+    lost.iter().for_each(|node| s.lose_for_good(*node));
+    if stayed_out { Ok(()) } else { Err(Interrupted::Missed) }
 }
 
 fn rebuilt_voter(s: &mut Stage) -> Played {

@@ -126,6 +126,26 @@ impl Stage<'_> {
         self.world.nodes[index(node)].is_gone = true;
     }
 
+    pub fn restart(&mut self, node: NodeId) {
+        self.world.nodes[index(node)].restart_at = Some(self.world.now_ms + 1);
+    }
+
+    /// As `RECOVER CLUSTER` does. The operator then forces the database's recovery, if it needs that.
+    pub fn recover_map(&mut self, survivor: NodeId, lost: [NodeId; 2]) {
+        trace::note(&format!("ORDER the map of {survivor} becomes the cluster's"));
+        let node = &self.world.nodes[index(survivor)];
+        if let Some(live) = node.live() {
+            node.spawn(async move { drop(live.map.recover(lost.into()).await) });
+        }
+        trace::running(NodeId(0));
+        self.world.operator.report_damage(self.database);
+    }
+
+    /// Whether the node runs, and Raft does not run on it.
+    pub fn is_outside_map(&self, node: NodeId) -> bool {
+        self.world.nodes[index(node)].live().is_some_and(|live| live.map.role_of(node) == "unknown")
+    }
+
     pub fn stop_gracefully(&mut self, node: NodeId) {
         trace::note(&format!("FAULT {node} is stopped gracefully"));
         self.world.nodes[index(node)].stop_gracefully(STEP_LIMIT_MS);

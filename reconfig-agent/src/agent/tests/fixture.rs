@@ -543,6 +543,7 @@ impl World {
         };
         let replica = Arc::new(LocalReplica::new(DATABASE, ME, parts, 0));
         let agent = Agent(Arc::new(Inner {
+            scrubs: Default::default(),
             restorer: Default::default(),
             build_failures: Default::default(),
             node: node_of(ME),

@@ -9,7 +9,9 @@ use crate::instance::growing_pause::GrowingPause;
 use crate::instance::patience::Asked;
 use crate::instance::session::{SqlPurpose, SqlSession, within};
 use crate::instance::{Inner, no_links, orphan, stall};
+use rustix::process::Signal;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const FIRST_POLL: Duration = Duration::from_millis(3);
@@ -19,9 +21,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// A full disk can keep the status from being written, so a connection is tried this often whatever it says.
 const BLIND_ATTEMPT: Duration = Duration::from_secs(60);
 const REPLAY_POLL: Duration = Duration::from_millis(100);
+/// A standby that has replayed all its WAL and is still not consistent after this long never will be.
+const UNUSABLE_AFTER: Duration = Duration::from_secs(15);
 
 /// Returns the first session. Until then, publishes the state of a standby that runs without SQL.
-pub async fn first_session(inner: &Inner, pid: u32, asked: &Asked) -> SqlSession {
+pub async fn first_session(inner: &Arc<Inner>, pid: u32, asked: &Asked) -> SqlSession {
     let session = tokio::select! {
         session = connect_when_ready(inner, pid, asked) => session,
         never = watch_without_sql(inner, pid) => match never {},
@@ -62,17 +66,29 @@ async fn is_ready(inner: &Inner, pid: u32) -> bool {
     line(1) == Some(&pid.to_string()) && line(8) == Some("ready")
 }
 
-async fn watch_without_sql(inner: &Inner, pid: u32) -> Infallible {
+async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> Infallible {
     let (database, replica) = (inner.database, inner.replica);
-    let mut pause = REPLAY_POLL;
+    let (mut pause, mut stuck_since) = (REPLAY_POLL, None);
     loop {
         tokio::time::sleep(pause).await;
         if !inner.has_asked_for_log() || is_ready(inner, pid).await {
+            stuck_since = None;
             continue;
         }
         match inner.scan_log().await {
             Ok(_) if !is_ready(inner, pid).await => break,
-            Ok(_) | Err(InstanceError::Inconsistent) => {}
+            // It gets no WAL without a position. A rewound one does.
+            Err(error @ (InstanceError::Inconsistent | InstanceError::Protocol { .. }))
+                if inner.waits_for_log()
+                    && !inner.paths.rewinding.exists()
+                    && !inner.paths.rewound.exists() =>
+            {
+                if stuck_since.get_or_insert_with(Instant::now).elapsed() > UNUSABLE_AFTER {
+                    inner.storage_failed(format!("its WAL is unusable: {error}")).await;
+                    inner.postmaster.lock().iter().for_each(|postmaster| postmaster.signal(Signal::QUIT));
+                }
+            }
+            Ok(_) | Err(InstanceError::Inconsistent) => stuck_since = None,
             Err(error) => {
                 tracing::warn!(%database, %replica, %error, "the standby's position is not known yet")
             }

@@ -97,7 +97,7 @@ async fn measure(
     let updates = RandomUpdates::begin(cluster.ports(None), args.scale, args.rows);
     let mut peak_kib = 0;
     for &event in BenchEvent::value_variants().iter().filter(|event| setup.has(**event)) {
-        let (primary, copies_before) = (cluster.wait_healthy().await?, cluster.full_copies().await?);
+        let (primary, copies_before) = (cluster.wait_healthy().await?, cluster.full_copies()?);
         // Clients of a machine that is away would measure their own connections.
         let ports = cluster.ports(Some(primary.as_str()).filter(|_| event == BenchEvent::Reboot));
         let plan = LedgerPlan::over(&ports, 3).styled(&Style::STATELESS).without_readers();
@@ -111,7 +111,7 @@ async fn measure(
         ledger.progress(50, LIMIT).await?;
         let (from, until) = (ledger.at(began), ledger.now());
         let wal_rate = (value(&ports[0], WAL).await? - wal_before) / began.elapsed().as_secs_f64();
-        let (verdict, copies) = (ledger.end(&ports[0]).await?, cluster.full_copies().await? - copies_before);
+        let (verdict, copies) = (ledger.end(&ports[0]).await?, cluster.full_copies()? - copies_before);
         let row = [
             event.name().to_owned(),
             name.clone(),

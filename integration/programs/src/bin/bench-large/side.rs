@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::patroni::{Patroni, Times};
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, logs, nemesis, wait};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -145,16 +145,13 @@ impl MeasuredCluster {
     }
 
     /// A count that grows by one with each full copy.
-    pub async fn full_copies(&self) -> anyhow::Result<usize> {
+    pub fn full_copies(&self) -> anyhow::Result<usize> {
         match self {
-            // Replicas are numbered in order, and each is copied once.
             MeasuredCluster::Quorate(cluster) => {
-                let replicas = cluster.admin().await?.replicas().await?;
-                replicas
-                    .iter()
-                    .filter_map(|r| r.replica.strip_prefix('r')?.parse().ok())
-                    .max()
-                    .context("no replica")
+                let logs = logs::find(cluster.directory())
+                    .into_iter()
+                    .filter_map(|log| std::fs::read_to_string(log).ok());
+                Ok(logs.map(|log| log.matches("taking a full copy").count()).sum())
             }
             MeasuredCluster::Patroni(cluster) => cluster.full_copies(),
         }

@@ -1,5 +1,7 @@
 //! Checks a page of a relation against the checksum that PostgreSQL has stored in it. Pure.
 
+use quorate_model::Lsn;
+
 pub const PAGE_BYTES: usize = 8192;
 
 /// The page is read as 32 interleaved streams of words. These are their starting values, which are part of the format.
@@ -29,4 +31,13 @@ pub fn is_intact(page: &[u8; PAGE_BYTES], number: u32) -> bool {
     }
     let folded = streams.iter().fold(number, |all, stream| all ^ stream);
     folded % 65_535 + 1 == u32::from(u16::from_ne_bytes([page[8], page[9]]))
+}
+
+/// The end of the last WAL record that changed the page. `None` if there is none: an index that is being built has
+/// small numbers there.
+pub fn lsn(page: &[u8; PAGE_BYTES]) -> Option<Lsn> {
+    const LAST_FAKE: u64 = 1_000;
+    let halves = page.as_chunks::<4>().0;
+    let lsn = u64::from(u32::from_ne_bytes(halves[0])) << 32 | u64::from(u32::from_ne_bytes(halves[1]));
+    (lsn > LAST_FAKE).then_some(Lsn(lsn))
 }

@@ -1,0 +1,283 @@
+//! One comparison of a database's replicas, while it is being written.
+//!
+//! Their files are never equal: each has other pages in memory, and another position in the WAL. So a difference is only
+//! a suspicion, and a replica is marked for one of these proofs:
+//!
+//! - a page has a wrong checksum, also after a checkpoint;
+//! - it lacks a page whose WAL it has applied, and which another replica has both before and after that.
+
+use crate::agent::Agent;
+use crate::agent::host::HostError;
+use crate::instance::Instance;
+use crate::protocol::{AgentRequest, AgentResponse, ScrubReply, ScrubRequest};
+use quorate_model::damage::Damage;
+use quorate_model::relation::{PagesRead, RelationFile};
+use quorate_model::{CopyProgress, Database, Lsn, ReplicaId};
+use quorate_pg_files::page::PAGE_BYTES;
+use quorate_transport::{Service, decode, encode};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Of one request: 4 MiB.
+const BATCH_PAGES: u32 = 512;
+/// Longer than the zero pages with which PostgreSQL extends a table in advance.
+const PROBE_PAGES: u32 = 1_024;
+const DEADLINE: Duration = Duration::from_secs(600);
+/// Enough for a false alarm to pass.
+const TRIES: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const REREAD_PAUSE: Duration = Duration::from_millis(100);
+
+type Piece = (RelationFile, Range<u32>);
+
+pub struct ScrubPass<'a> {
+    agent: &'a Agent,
+    primary: &'a Instance,
+    database: &'a Database,
+    /// The primary first. A standby that stops answering is left out from then on.
+    replicas: Vec<ReplicaId>,
+    /// The most pages that any replica has of each file.
+    files: BTreeMap<RelationFile, u32>,
+    damaged: BTreeSet<ReplicaId>,
+}
+
+impl<'a> ScrubPass<'a> {
+    pub fn new(
+        agent: &'a Agent,
+        primary: &'a Instance,
+        database: &'a Database,
+        standbys: &BTreeSet<ReplicaId>,
+    ) -> Self {
+        let replicas = [database.current.primary].into_iter().chain(standbys.iter().copied()).collect();
+        ScrubPass { agent, primary, database, replicas, files: BTreeMap::new(), damaged: BTreeSet::new() }
+    }
+
+    /// Those that have answered throughout.
+    pub fn replicas(&self) -> Vec<ReplicaId> {
+        self.replicas.clone()
+    }
+
+    /// Call this after [`ScrubPass::read_all`].
+    pub fn disproves(&self, replica: ReplicaId, damage: &Damage) -> bool {
+        let is_there =
+            |name: &String| self.files.iter().any(|(file, pages)| *pages > 0 && file.to_string() == *name);
+        !self.damaged.contains(&replica) && !damage.short_file.as_ref().is_some_and(is_there)
+    }
+
+    pub async fn compare_lengths(&mut self) -> Result<(), HostError> {
+        let mut listings = BTreeMap::new();
+        for replica in self.replicas() {
+            let after = self.primary.applied_lsn().await?;
+            if let Some(ScrubReply::Files(files)) =
+                self.ask_or_leave_out(replica, after, ScrubRequest::List).await?
+            {
+                listings.insert(replica, BTreeMap::from_iter(files));
+            }
+        }
+        for (file, pages) in listings.values().flatten() {
+            let most = self.files.entry(*file).or_default();
+            *most = (*most).max(*pages);
+        }
+        for (replica, listing) in listings {
+            let lacking =
+                |(file, most): (&RelationFile, &u32)| (*file, listing.get(file).copied().unwrap_or(0)..*most);
+            for piece in Vec::from_iter(self.files.iter().map(lacking).filter(|(_, pages)| !pages.is_empty()))
+            {
+                self.check_missing(replica, piece).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this after [`ScrubPass::compare_lengths`].
+    pub async fn read_all(&mut self, show: impl Fn(CopyProgress)) -> Result<(), HostError> {
+        let bytes = |pages: u32| u64::from(pages) * PAGE_BYTES as u64;
+        let (began, total_bytes) = (Instant::now(), self.files.values().copied().map(bytes).sum());
+        let mut done_bytes = 0;
+        for batch in batches(self.files.clone()) {
+            show(CopyProgress { done_bytes, total_bytes, elapsed_ms: began.elapsed().as_millis() as u64 });
+            done_bytes += batch.iter().map(|(_, pages)| bytes(pages.end - pages.start)).sum::<u64>();
+            let (this, request) = (&*self, &ScrubRequest::Read(batch.clone()));
+            let ask = |replica: ReplicaId| async move {
+                (replica, this.ask(replica, Lsn(0), request.clone()).await)
+            };
+            let mut reads = BTreeMap::new();
+            for (replica, reply) in futures::future::join_all(self.replicas().into_iter().map(ask)).await {
+                if let Some(ScrubReply::Pages { pieces, .. }) = self.or_leave_out(replica, reply)? {
+                    reads.insert(replica, pieces);
+                }
+            }
+            for (&replica, pieces) in &reads {
+                for (at, (read, (file, _))) in pieces.iter().zip(&batch).enumerate() {
+                    if let Some(bad) = read.bad.clone() {
+                        self.check_bad(replica, (*file, bad)).await?;
+                    }
+                    let is_common = |run: &Range<u32>| {
+                        reads
+                            .values()
+                            .all(|other| other.get(at).is_some_and(|other| other.zero_runs.contains(run)))
+                    };
+                    for run in Vec::from_iter(read.zero_runs.iter().filter(|run| !is_common(run)).cloned()) {
+                        self.check_missing(replica, (*file, run)).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_bad(&mut self, suspect: ReplicaId, piece: Piece) -> Result<(), HostError> {
+        if self.damaged.contains(&suspect) {
+            return Ok(());
+        }
+        // A page that a crash or a base backup has torn is already whole in memory.
+        for replica in [self.database.current.primary, suspect] {
+            let after = self.primary.applied_lsn().await?;
+            self.ask_or_leave_out(replica, after, ScrubRequest::Checkpoint).await?;
+        }
+        for _ in 0..TRIES {
+            if self.read(suspect, &piece).await?.is_none_or(|(_, read)| read.bad.is_none()) {
+                return Ok(());
+            }
+            sleep(REREAD_PAUSE).await;
+        }
+        let reason = format!("page {} of {} has a wrong checksum or cannot be read", piece.1.start, piece.0);
+        self.mark(suspect, Damage { reason, ..Damage::default() }).await
+    }
+
+    /// The suspect's file has nothing there, or zeros. Replay fills a short file with those.
+    async fn check_missing(&mut self, suspect: ReplicaId, (file, pages): Piece) -> Result<(), HostError> {
+        // PostgreSQL does without the other forks.
+        if file.fork != 0 || self.damaged.contains(&suspect) {
+            return Ok(());
+        }
+        let probe = (file, pages.start..pages.end.min(pages.start + PROBE_PAGES));
+        for witness in self.replicas() {
+            if witness == suspect {
+                continue;
+            }
+            let Some((page, lsn)) = self.read(witness, &probe).await?.and_then(|(_, read)| read.first_logged)
+            else {
+                continue;
+            };
+            let piece = (file, page..page + 1);
+            let lacks = |read: Option<(Lsn, PagesRead)>| {
+                read.is_some_and(|(redo, read)| read.count == 0 || !read.zero_runs.is_empty() && lsn < redo)
+            };
+            if lacks(self.read(suspect, &piece).await?)
+                && self.primary.is_in_use(file).await?
+                && self
+                    .read(witness, &piece)
+                    .await?
+                    .is_some_and(|(_, read)| read.first_logged == Some((page, lsn)))
+                && lacks(self.read(suspect, &piece).await?)
+            {
+                let reason = format!("{file} lacks page {page}, which {witness} has");
+                return self
+                    .mark(suspect, Damage { reason, short_file: Some(file.to_string()), is_requested: false })
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn mark(&mut self, replica: ReplicaId, damage: Damage) -> Result<(), HostError> {
+        self.damaged.insert(replica);
+        self.agent.mark_damaged(self.database.id, replica, damage).await
+    }
+
+    /// Reads once the replica has applied all that the primary has flushed by now.
+    async fn read(
+        &mut self,
+        replica: ReplicaId,
+        piece: &Piece,
+    ) -> Result<Option<(Lsn, PagesRead)>, HostError> {
+        let after = self.primary.applied_lsn().await?;
+        Ok(match self.ask_or_leave_out(replica, after, ScrubRequest::Read(vec![piece.clone()])).await? {
+            Some(ScrubReply::Pages { redo, mut pieces }) => pieces.pop().map(|read| (redo, read)),
+            _ => None,
+        })
+    }
+
+    async fn ask_or_leave_out(
+        &mut self,
+        replica: ReplicaId,
+        after: Lsn,
+        request: ScrubRequest,
+    ) -> Result<Option<ScrubReply>, HostError> {
+        if !self.replicas.contains(&replica) {
+            return Ok(None);
+        }
+        let reply = self.ask(replica, after, request).await;
+        self.or_leave_out(replica, reply)
+    }
+
+    fn or_leave_out(
+        &mut self,
+        replica: ReplicaId,
+        reply: Result<ScrubReply, String>,
+    ) -> Result<Option<ScrubReply>, HostError> {
+        match reply {
+            Err(error) if replica != self.database.current.primary => {
+                tracing::debug!(database = %self.database.id, %replica, error, "a replica is left out of a scrub");
+                self.replicas.retain(|other| *other != replica);
+                Ok(None)
+            }
+            reply => Ok(Some(reply?)),
+        }
+    }
+
+    async fn ask(&self, replica: ReplicaId, after: Lsn, request: ScrubRequest) -> Result<ScrubReply, String> {
+        let node = self.database.node_of(replica).ok_or("the replica is gone")?;
+        let (body, mut tries) = (encode(&AgentRequest::Scrub { replica, after, request }), 0);
+        loop {
+            let answer = self.agent.0.peers.call(node, Service::Agent, body.clone(), DEADLINE).await;
+            let reply = match answer.map(|answer| decode(&answer)) {
+                Ok(Ok(AgentResponse::Scrubbed(reply))) => reply,
+                Ok(_) => Err("an unexpected answer".to_owned()),
+                Err(error) => Err(error.to_string()),
+            };
+            tries += 1;
+            if reply.is_ok() || tries == TRIES {
+                return reply;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// All pages of the files, in requests of [`BATCH_PAGES`].
+fn batches(mut files: BTreeMap<RelationFile, u32>) -> impl Iterator<Item = Vec<Piece>> {
+    let mut from = 0;
+    std::iter::from_fn(move || {
+        let (mut batch, mut room) = (Vec::new(), BATCH_PAGES);
+        while let Some(first) = files.first_entry().filter(|_| room > 0) {
+            let to = (*first.get()).min(from + room);
+            batch.extend((to > from).then(|| (*first.key(), from..to)));
+            (room, from) = (room - (to - from), to);
+            if to == *first.get() {
+                first.remove();
+                from = 0;
+            }
+        }
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_page_is_in_one_batch() {
+        let file = |node| RelationFile { database: 1, node, fork: 0, segment: 0 };
+        let all =
+            Vec::from_iter(batches([(file(1), 0), (file(2), 12), (file(3), 1_012), (file(4), 1)].into()));
+        assert_eq!(
+            all,
+            [vec![(file(2), 0..12), (file(3), 0..500)], vec![(file(3), 500..1_012)], vec![(file(4), 0..1)]]
+        );
+    }
+}

@@ -1,0 +1,60 @@
+//! Damaged replicas are replaced, and never at the cost of a sound one.
+
+use super::*;
+use quorate_model::damage::Damage;
+
+fn damage(world: &mut World, node: u64) -> ReplicaId {
+    let replica = world.db().replicas_on(NodeId(node)).next().unwrap();
+    world.map.apply(world.map.mark_damaged(world.db(), replica, &Damage::default(), 0)).unwrap();
+    replica
+}
+
+fn repair(world: &mut World, least_voters: usize) {
+    world.run_until("repaired", |w| {
+        assert!(w.db().phase != Phase::Stable || w.db().current.voters.len() >= least_voters, "{:?}", w.db());
+        w.is_whole() && w.map.damaged(w.db()).next().is_none()
+    });
+    assert!(world.commit());
+}
+
+#[test]
+fn the_only_sound_replica_becomes_the_primary_and_the_source() {
+    let mut world = World::new(4);
+    world.lose_node(4);
+    let sound = world.db().replicas_on(NodeId(3)).next().unwrap();
+    damage(&mut world, 1);
+    damage(&mut world, 2);
+    repair(&mut world, 1);
+    assert_eq!(world.db().current.primary, sound);
+}
+
+#[test]
+fn with_a_spare_node_a_damaged_replica_votes_until_it_is_replaced() {
+    let mut world = World::new(4);
+    damage(&mut world, 2);
+    repair(&mut world, 2);
+}
+
+#[test]
+fn nothing_changes_where_all_are_damaged() {
+    let mut world = World::new(4);
+    world.run_until("idle", |w| w.db().operation.is_none());
+    let before = world.db().clone();
+    for node in 1..=3 {
+        damage(&mut world, node);
+    }
+    world.run_for(20_000);
+    assert_eq!(*world.db(), before);
+}
+
+#[test]
+fn a_primary_that_feeds_no_secondary_is_replaced() {
+    let mut world = World::new(4);
+    world.run_for(11_000);
+    let Configuration { primary, voters, .. } = world.db().current.clone();
+    let starved = RunState::Impaired(replay::ReplayFault::NoStream.describe().to_owned());
+    voters.iter().for_each(|voter| world.replicas.get_mut(voter).unwrap().run = starved.clone());
+    world.run_until("switching", |w| w.db().phase.name() == "switching");
+    voters.iter().for_each(|voter| world.replicas.get_mut(voter).unwrap().run = RunState::Running);
+    world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
+}
