@@ -239,6 +239,12 @@ impl ClusterSurvey<'_> {
             {
                 SUSPENDED.to_owned()
             }
+            None if map.awaits_scrub(database, replica)
+                && !map.is_damaged(database, database.current.primary) =>
+            {
+                let progress = self.reports.get(&database.current.primary).and_then(ReplicaReport::progress);
+                format!("its source is checked first; {}", progress.unwrap_or("a scrub begins".to_owned()))
+            }
             None if sound.count() < 2 => "that needs two other replicas that run".to_owned(),
             None => "it has begun".to_owned(),
         };

@@ -49,6 +49,7 @@ pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<Pa
     let mut found = PagesRead::default();
     let opened = match no_links::open(&data.join(file.to_string())) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(found),
+        Err(error) if is_damage(&error) => return Ok(PagesRead { bad: Some(pages), ..found }),
         opened => opened?,
     };
     // This reads the disk itself, and evicts nothing from the page cache. Some file systems refuse it.
@@ -60,7 +61,7 @@ pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<Pa
         let wanted = CHUNK_BYTES.min((pages.end - number) as usize * PAGE_BYTES);
         let chunk = &mut buffer[aligned..aligned + wanted];
         let length = match opened.read_at(chunk, u64::from(number) * PAGE_BYTES as u64) {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+            Err(error) if is_damage(&error) => {
                 found.bad.get_or_insert(number..number + (wanted / PAGE_BYTES) as u32);
                 return Ok(found);
             }
@@ -75,6 +76,11 @@ pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<Pa
         }
     }
     Ok(found)
+}
+
+/// File systems report their own corruption as EUCLEAN or EBADMSG.
+fn is_damage(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
 }
 
 fn note(found: &mut PagesRead, page: &[u8; PAGE_BYTES], number: u32, first_of_file: u32) {

@@ -49,10 +49,12 @@ fn one_survivor_recovers_the_cluster_and_shuts_the_others_out() {
         .await?;
         let advice = type_command(&survivor, "status", 3).await?.err;
         ensure!(advice.contains(&format!("quorate recover-cluster on {}", survivor.name)), "{advice}");
+        let admin = AdminClient::open([&survivor]).await?;
+        let (_, refusal) = admin.expect_error("RECOVER CLUSTER ACCEPT DATA LOSS").await?;
+        ensure!(refusal.contains(&format!("{} does not answer", away.name)), "{refusal}");
         let plan = type_command(&survivor, "recover-cluster --yes", 0).await?.out;
         ensure!(plan.contains("shut out for good") && plan.contains("needs quorate force-recover"), "{plan}");
 
-        let admin = AdminClient::open([&survivor]).await?;
         admin.until_row("SHOW DATABASES", &[("phase", "quorum lost")], HEAL_LIMIT).await?;
         type_command(&survivor, "force-recover", 0).await?;
         wait::until("commits resume", HEAL_LIMIT, async || {

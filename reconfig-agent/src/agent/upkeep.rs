@@ -6,7 +6,7 @@ use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::instance::Instance;
 use quorate_model::damage::Damage;
-use quorate_model::{Database, InstanceRole, Lsn, ReplicaState, RunState};
+use quorate_model::{Database, Feature, InstanceRole, Lsn, ReplicaState, RunState};
 
 const PRIMARY_CHECK_ROUNDS: u64 = 2;
 /// Slots and the disk are looked at after this much WAL, or after this many rounds.
@@ -43,11 +43,18 @@ impl Agent {
         if is_primary && rounds.round.is_multiple_of(PRIMARY_CHECK_ROUNDS) {
             let check = instance.check_primary().await?;
             let wraparound = instance.wraparound(check.id_age).await?;
-            if check.checksum_failure.is_some() && check.checksum_failure != rounds.checksum_failure {
+            let is_new =
+                check.checksum_failure.is_some() && check.checksum_failure != rounds.checksum_failure;
+            if is_new && self.map().supports(Feature::Repair) {
                 let reason =
                     "PostgreSQL has read a page with a wrong checksum; quorate logs names it".to_owned();
-                self.mark_damaged(database.id, replica.id, Damage { reason, ..Damage::default() }).await?;
-                rounds.checksum_failure = check.checksum_failure;
+                if self
+                    .mark_damaged(database.id, replica.id, Damage { reason, ..Damage::default() })
+                    .await
+                    .is_ok()
+                {
+                    rounds.checksum_failure = check.checksum_failure;
+                }
             }
             let mut state = replica.state();
             (state.lagging, state.wraparound) = (check.lagging, wraparound);

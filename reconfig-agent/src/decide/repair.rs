@@ -8,6 +8,7 @@ use super::decision::{Decision, EventDraft};
 use super::membership::change_voters;
 use super::view::ClusterView;
 use quorate_model::{Database, DatabaseChange, EventKind, ReplicaId};
+use std::collections::BTreeSet;
 
 /// The successor of a damaged primary, with the reason.
 pub(super) fn successor(view: &ClusterView<'_>, database: &Database) -> Option<(ReplicaId, String)> {
@@ -19,15 +20,15 @@ pub(super) fn successor(view: &ClusterView<'_>, database: &Database) -> Option<(
 /// The primary is sound.
 pub(super) fn next_step(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let mut voters = database.current.voters.clone();
-    let damaged = view.map.damaged(database).min_by_key(|r| voters.contains(r))?;
+    let due = view.map.damaged(database).filter(|r| !view.map.awaits_scrub(database, *r));
+    let damaged = due.min_by_key(|r| voters.contains(r))?;
     let is_voter = voters.remove(&damaged);
-    if !voters.iter().any(|r| view.is_ready(database, *r)) {
-        return None;
-    }
+    let has_ready = |voters: &BTreeSet<ReplicaId>| voters.iter().any(|r| view.is_ready(database, *r));
     if !is_voter {
         let reason = format!("{damaged} is dropped, and rebuilt from a sound replica");
         let note = EventDraft::Event { kind: EventKind::ReplicaLost, reason, from: Some(damaged), to: None };
-        return Some(Decision::Propose { change: DatabaseChange::DropReplica { replica: damaged }, note });
+        return has_ready(&voters)
+            .then_some(Decision::Propose { change: DatabaseChange::DropReplica { replica: damaged }, note });
     }
     // With a spare node it goes on voting until its successor is built.
     match database.learners().next() {
@@ -39,5 +40,6 @@ pub(super) fn next_step(view: &ClusterView<'_>, database: &Database) -> Option<D
             }
         }
     }
-    Some(Decision::Propose { change: change_voters(database, voters), note: EventDraft::Nothing })
+    has_ready(&voters)
+        .then(|| Decision::Propose { change: change_voters(database, voters), note: EventDraft::Nothing })
 }

@@ -19,6 +19,8 @@ use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
 const STATEMENT_TIMEOUT_MS: u32 = 5_000;
 /// Connections kept for the next quick statement; more are opened and closed when several run at once.
 const KEPT_SESSIONS: usize = 2;
+const MAX_WARNINGS: usize = 1_000;
+const MAX_WARNING_CHARS: usize = 2_000;
 
 /// What a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -109,7 +111,11 @@ impl SqlSession {
                 if let AsyncMessage::Notice(notice) = message
                     && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")
                 {
-                    heard.lock().push(notice.message().to_owned());
+                    // A tenant's function can warn without end.
+                    let mut heard = heard.lock();
+                    if heard.len() < MAX_WARNINGS {
+                        heard.push(notice.message().chars().take(MAX_WARNING_CHARS).collect());
+                    }
                 }
             }
         });

@@ -43,7 +43,7 @@ impl Instance {
             let name = database.text(0).unwrap_or_default();
             let session = SqlSession::open_in(name, &self.inner.paths.sockets, SqlPurpose::Local).await?;
             let gently = format!(
-                "SET vacuum_cost_delay = 2; SET application_name = {ANALYZER}; SELECT pg_backend_pid()"
+                "SET vacuum_cost_delay = 2; SET client_min_messages = error; SET application_name = {ANALYZER}; SELECT pg_backend_pid()"
             );
             let pid: u32 = session.row(WHAT, &gently).await?.get(0)?;
             let analyze = async {

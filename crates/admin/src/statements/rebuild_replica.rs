@@ -53,7 +53,7 @@ impl AdminStatement for RebuildReplica {
             let damage = Damage {
                 reason: format!("{} has asked for its rebuild", session.user),
                 is_requested: true,
-                short_file: None,
+                ..Damage::default()
             };
             session.propose(map.mark_damaged(database, replica, &damage, session.context.now_ms())).await?;
         }

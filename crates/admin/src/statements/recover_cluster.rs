@@ -12,19 +12,25 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["RECOVER", "CLUSTER"],
     permission: Permission::ADMIN,
-    syntax: "RECOVER CLUSTER {DRY RUN | ACCEPT DATA LOSS}",
-    help: "makes this node's map the cluster's when most voters are lost, and shuts out every node that does not answer",
+    syntax: "RECOVER CLUSTER {DRY RUN | ACCEPT DATA LOSS [WITHOUT node, …]}",
+    help: "makes this node's map the cluster's when most voters are lost, and shuts out the nodes that do not answer, which WITHOUT must name",
     example: "RECOVER CLUSTER DRY RUN",
     parse: |cursor| {
         let is_dry_run = cursor.accept("DRY");
         let rest: &[&str] = if is_dry_run { &["RUN"] } else { &["ACCEPT", "DATA", "LOSS"] };
         rest.iter().try_for_each(|word| cursor.keyword(word))?;
-        Ok(Arc::new(RecoverCluster { is_dry_run }))
+        let mut without = BTreeSet::new();
+        let mut has_more = !is_dry_run && cursor.accept("WITHOUT");
+        while has_more {
+            without.insert(cursor.name("the name of a node")?);
+            has_more = cursor.symbol(',').is_ok();
+        }
+        Ok(Arc::new(RecoverCluster { is_dry_run, without }))
     },
 };
 
 const COLUMNS: &[Column] = &[
-    text("subject", "map, node or database."),
+    text("subject", "map, lost node, emptied node or database."),
     text("name", "Its name."),
     text("outcome", "What becomes of it, and what may be lost."),
 ];
@@ -32,6 +38,8 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct RecoverCluster {
     is_dry_run: bool,
+    /// The nodes that may be shut out. One that only answers late must not be.
+    without: BTreeSet<String>,
 }
 
 #[async_trait::async_trait]
@@ -49,6 +57,16 @@ impl AdminStatement for RecoverCluster {
             )
             .hint("See SHOW STATUS."));
         }
+        let unknown = BTreeSet::from_iter(
+            found.answering.iter().copied().filter(|node| !found.copies.contains_key(node)),
+        );
+        if !unknown.is_empty() {
+            return Err(SqlError::wrong_state(format!(
+                "the cluster map on {} cannot be compared",
+                found.names(&unknown)
+            ))
+            .hint("Repeat this. If it lasts, install this release there."));
+        }
         let (me, map, best) = (context.node(), context.map(), found.best_survivors());
         if best.is_empty() {
             return Err(SqlError::wrong_state("no node that answers has a copy of the cluster map")
@@ -62,6 +80,14 @@ impl AdminStatement for RecoverCluster {
         let lost = BTreeSet::from_iter(known.filter(|node| !found.answering.contains(node)));
         let rows = outcomes(&map, me, &found, &lost);
         if !self.is_dry_run {
+            if let Some(name) =
+                lost.iter().map(|node| map.name_of(*node)).find(|name| !self.without.contains(name))
+            {
+                return Err(SqlError::wrong_state(format!(
+                    "{name} does not answer, and WITHOUT does not name it"
+                ))
+                .hint("Nothing was changed. Repeat the dry run."));
+            }
             context.recover_map(lost).await.map_err(|error| {
                 SqlError::unknown_outcome(format!("the recovery has not ended: {error}"))
                     .hint("It goes on; see SHOW STATUS and this node's log.")
@@ -81,10 +107,11 @@ fn outcomes(map: &PartitionMap, me: NodeId, found: &Reachability, lost: &BTreeSe
         "changes of databases, logins and settings that it has missed are lost",
     )];
     rows.extend(
-        lost.iter().map(|node| row("node", map.name_of(*node), "does not answer, and is shut out for good")),
+        lost.iter()
+            .map(|node| row("lost node", map.name_of(*node), "does not answer, and is shut out for good")),
     );
     let emptied = found.answering.iter().filter(|node| **node != me && is_emptied(**node));
-    rows.extend(emptied.map(|node| row("node", map.name_of(*node), "has lost its map, and rejoins")));
+    rows.extend(emptied.map(|node| row("emptied node", map.name_of(*node), "has lost its map, and rejoins")));
     for database in map.databases.values() {
         let left = Vec::from_iter(
             database.current.members().filter(|id| database.node_of(*id).is_some_and(is_intact)),

@@ -169,11 +169,10 @@ pub async fn recover_cluster(RecoverClusterArgs { yes, client }: RecoverClusterA
         &node,
         yes.as_deref(),
     )?;
-    let [done] = connection.tables(["RECOVER CLUSTER ACCEPT DATA LOSS"]).await?;
-    if done.rows != plan.rows {
-        say("the cluster has changed meanwhile; this was done instead:");
-        client.common.output.table(&done)?;
-    }
+    let lost = plan.records().into_iter().filter(|row| row.text("subject") == "lost node");
+    let lost = lost.map(|row| quote::name(row.text("name"))).reduce(|all, name| format!("{all}, {name}"));
+    let without = lost.map(|names| format!(" WITHOUT {names}")).unwrap_or_default();
+    connection.tables([&format!("RECOVER CLUSTER ACCEPT DATA LOSS{without}")]).await?;
     say(&format!(
         "the map of {node} is now the cluster's; quorate status tells what each database waits for"
     ));

@@ -18,6 +18,8 @@ pub struct Damage {
     pub short_file: Option<String>,
     /// By `REBUILD REPLICA`.
     pub is_requested: bool,
+    /// The end of the last scrub before the mark, which [`PartitionMap::mark_damaged`] fills in.
+    pub last_scrub_ms: u64,
 }
 
 /// The last scrub that came to its end.
@@ -27,6 +29,8 @@ pub struct ScrubRecord {
     /// The [`SCRUB_REQUEST`] at its start.
     pub request: u64,
     pub ended_ms: u64,
+    /// The end of the last one that left no voter out.
+    pub whole_ms: Option<u64>,
     /// Those that were read from the first page to the last.
     pub replicas: Vec<ReplicaId>,
 }
@@ -64,6 +68,17 @@ impl PartitionMap {
         Some(serde_json::from_str(text).unwrap_or_default())
     }
 
+    /// Whether a damaged replica must be kept, because no scrub has read the primary to its end since the mark. The
+    /// primary may be damaged elsewhere.
+    pub fn awaits_scrub(&self, database: &Database, replica: ReplicaId) -> bool {
+        self.damage(database, replica).is_some_and(|damage| {
+            let has_read = |last: ScrubRecord| {
+                last.ended_ms != damage.last_scrub_ms && last.replicas.contains(&database.current.primary)
+            };
+            !damage.is_requested && !self.scrub_record(database).is_some_and(has_read)
+        })
+    }
+
     /// Records the damage with an event, and forgets that of dropped replicas.
     pub fn mark_damaged(
         &self,
@@ -76,7 +91,11 @@ impl PartitionMap {
             self.damage_marks(database).filter(|(marked, _)| !database.replicas.contains_key(marked));
         let mut facts =
             Facts::from_iter(dropped.map(|(marked, _)| (format!("{DAMAGED}{marked}"), String::new())));
-        facts.insert(format!("{DAMAGED}{replica}"), serde_json::to_string(damage).unwrap_or_default());
+        let damage = Damage {
+            last_scrub_ms: self.scrub_record(database).map_or(0, |last| last.ended_ms),
+            ..damage.clone()
+        };
+        facts.insert(format!("{DAMAGED}{replica}"), serde_json::to_string(&damage).unwrap_or_default());
         let node = database.node_of(replica).map(|node| self.name_of(node)).unwrap_or_default();
         let event = Event {
             id: 0,

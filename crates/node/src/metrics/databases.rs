@@ -66,7 +66,7 @@ const DAMAGED: SeriesSpec =
     gauge_of("quorate_database_damaged_replicas", "Its replicas that are known to be damaged.");
 const SCRUBBED: SeriesSpec = gauge_of(
     "quorate_database_scrubbed_timestamp_seconds",
-    "When its last scrub ended. Absent before the first.",
+    "When a scrub last read all its replicas. Absent before the first.",
 );
 const RECOVERY_TIME: SeriesSpec =
     gauge_of("quorate_database_recovery_time_seconds", "Its `recovery_time`. Absent if that is `never`.");
@@ -210,8 +210,8 @@ impl DatabaseMetrics {
             page.add(&WANTED, &labels, database.copies);
             let damage = map.damaged(database).filter_map(|replica| map.damage(database, replica));
             page.add(&DAMAGED, &labels, damage.filter(|damage| !damage.is_requested).count());
-            if let Some(scrub) = map.scrub_record(database) {
-                page.add(&SCRUBBED, &labels, scrub.ended_ms / 1_000);
+            if let Some(whole_ms) = map.scrub_record(database).and_then(|last| last.whole_ms) {
+                page.add(&SCRUBBED, &labels, whole_ms / 1_000);
             }
             page.add(
                 &FAILOVERS,

@@ -26,6 +26,8 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A database that was never scrubbed is after this long as a primary.
 const FIRST_SCRUB_MS: u64 = 600_000;
+/// A scrub that left a replica out is repeated after this long.
+const REPEAT_MS: u64 = 86_400_000;
 /// A new primary first serves the clients that have waited.
 const ANALYZE_DELAY: Duration = Duration::from_secs(30);
 
@@ -35,6 +37,14 @@ pub struct ScrubTurns {
     reading: Mutex<()>,
     /// A node leads one routine scrub at a time.
     routine: Mutex<()>,
+}
+
+fn due_ms(last: Option<&ScrubRecord>, primary_since_ms: u64, interval_ms: u64) -> u64 {
+    match last {
+        None => primary_since_ms + FIRST_SCRUB_MS.min(interval_ms),
+        Some(last) => (last.ended_ms + REPEAT_MS.min(interval_ms))
+            .max(last.whole_ms.map_or(0, |at_ms| at_ms + interval_ms)),
+    }
 }
 
 impl Agent {
@@ -102,11 +112,12 @@ impl Agent {
             sleep(LOOK_INTERVAL).await;
             let (map, Some(database)) = (self.map(), self.led_by(replica)) else { continue };
             let (request, last) = (request_of(&map), map.scrub_record(&database));
-            let is_requested = request > last.as_ref().map_or(0, |last| last.request);
-            let is_due = map.limit_setting(&database, &SCRUB_INTERVAL).is_some_and(|seconds| {
-                let first_ms = began_ms + FIRST_SCRUB_MS.min(seconds * 1_000);
-                unix_ms() >= last.map_or(first_ms, |last| last.ended_ms + seconds * 1_000)
-            });
+            let is_awaited = !map.is_damaged(&database, replica.id)
+                && map.damaged(&database).any(|r| map.awaits_scrub(&database, r));
+            let is_requested = is_awaited || request > last.as_ref().map_or(0, |last| last.request);
+            let is_due = map
+                .limit_setting(&database, &SCRUB_INTERVAL)
+                .is_some_and(|seconds| unix_ms() >= due_ms(last.as_ref(), began_ms, seconds * 1_000));
             let turn = self.0.scrubs.routine.try_lock().ok().filter(|_| is_due);
             if !is_requested && turn.is_none() {
                 continue;
@@ -132,20 +143,30 @@ impl Agent {
         request: u64,
     ) -> Result<(), HostError> {
         let mut pass = ScrubPass::new(self, instance, database, &database.current.voters);
+        let first = self.map();
         pass.compare_lengths().await?;
         pass.read_all(|progress| replica.state().scrub = Some(progress)).await?;
         let (map, replicas) = (self.map(), pass.replicas());
         // Nothing is repaired while the primary is damaged, so this is the only way out of a mark: the operator has
         // dropped or rewritten what was damaged.
         if map.is_damaged(database, replica.id) {
+            let is_stuck = database.current.members().all(|member| map.is_damaged(database, member));
             let is_over = |marked: &&ReplicaId| {
-                map.damage(database, **marked).is_some_and(|damage| pass.disproves(**marked, &damage))
+                let damage = map
+                    .damage(database, **marked)
+                    .filter(|now| Some(now) == first.damage(database, **marked).as_ref());
+                damage.is_some_and(|damage| {
+                    (is_stuck || !damage.is_requested) && pass.disproves(**marked, &damage)
+                })
             };
             for sound in Vec::from_iter(replicas.iter().filter(is_over)) {
                 self.0.map.propose(damage::mark_sound(database, *sound)).await?;
             }
         }
-        self.0.map.propose(ScrubRecord { request, ended_ms: unix_ms(), replicas }.command(database)).await?;
+        let (ended_ms, is_whole) = (unix_ms(), replicas.len() > database.current.voters.len());
+        let whole_ms =
+            is_whole.then_some(ended_ms).or(map.scrub_record(database).and_then(|last| last.whole_ms));
+        self.0.map.propose(ScrubRecord { request, ended_ms, whole_ms, replicas }.command(database)).await?;
         Ok(())
     }
 
@@ -164,9 +185,6 @@ impl Agent {
             return Ok(());
         }
         tracing::error!(%database, %replica, reason = damage.reason, "a replica is damaged");
-        if !map.supports(Feature::Repair) {
-            return Err("damage is repaired only after the upgrade".into());
-        }
         self.0.map.propose(map.mark_damaged(record, replica, &damage, unix_ms())).await?;
         Ok(())
     }
@@ -202,5 +220,23 @@ impl Agent {
                 ScrubReply::Pages { redo, pieces }
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scrub_that_left_a_replica_out_is_soon_repeated() {
+        let due_day = |ended: u64, whole: u64| {
+            let last = ScrubRecord {
+                ended_ms: ended * REPEAT_MS,
+                whole_ms: Some(whole * REPEAT_MS),
+                ..ScrubRecord::default()
+            };
+            due_ms(Some(&last), 0, 7 * REPEAT_MS) / REPEAT_MS
+        };
+        assert_eq!([due_day(7, 7), due_day(14, 7), due_day(8, 7)], [14, 15, 14]);
     }
 }

@@ -176,7 +176,7 @@ impl<'a> ScrubPass<'a> {
             {
                 let reason = format!("{file} lacks page {page}, which {witness} has");
                 return self
-                    .mark(suspect, Damage { reason, short_file: Some(file.to_string()), is_requested: false })
+                    .mark(suspect, Damage { reason, short_file: Some(file.to_string()), ..Damage::default() })
                     .await;
             }
         }

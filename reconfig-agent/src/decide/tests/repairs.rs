@@ -1,7 +1,7 @@
 //! Damaged replicas are replaced, and never at the cost of a sound one.
 
 use super::*;
-use quorate_model::damage::Damage;
+use quorate_model::damage::{Damage, ScrubRecord};
 
 fn damage(world: &mut World, node: u64) -> ReplicaId {
     let replica = world.db().replicas_on(NodeId(node)).next().unwrap();
@@ -10,6 +10,12 @@ fn damage(world: &mut World, node: u64) -> ReplicaId {
 }
 
 fn repair(world: &mut World, least_voters: usize) {
+    let before = world.db().replicas.clone();
+    world.run_for(5_000);
+    assert!(world.db().replicas.keys().eq(before.keys()), "no scrub has read the primary yet");
+    let scrub =
+        ScrubRecord { ended_ms: 1, replicas: vec![world.db().current.primary], ..ScrubRecord::default() };
+    world.map.apply(scrub.command(world.db())).unwrap();
     world.run_until("repaired", |w| {
         assert!(w.db().phase != Phase::Stable || w.db().current.voters.len() >= least_voters, "{:?}", w.db());
         w.is_whole() && w.map.damaged(w.db()).next().is_none()
