@@ -1,6 +1,8 @@
 //! Promise: three replicas on three nodes repair each other, a scrub raises no false alarm, and where all are damaged
 //! nothing is deleted.
 
+mod own_files;
+
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::damage::{self, FileDamage, VictimTable};

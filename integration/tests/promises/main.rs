@@ -37,7 +37,6 @@ mod moves;
 mod operations;
 mod ordinary_user;
 mod outcomes;
-mod own_files;
 mod parameters;
 mod patience;
 mod pause_node;

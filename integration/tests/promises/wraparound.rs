@@ -24,7 +24,6 @@ async fn leave_ids(primary: &ReplicaRow, left: u64) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn wraparound_locks_nobody_out() {
     with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;

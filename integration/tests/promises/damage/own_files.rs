@@ -1,4 +1,4 @@
-//! Promise: a node with a damaged map or unusable WAL heals by itself, and a copy of a running node is refused.
+//! A node with a damaged map or unusable WAL heals by itself, and a copy of a running node is refused.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
