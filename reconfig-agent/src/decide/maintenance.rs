@@ -173,8 +173,9 @@ fn successor_by_reports(view: &ClusterView<'_>, database: &Database) -> Option<(
         RunState::Impaired(why) => Some(why.as_str()),
         _ => None,
     };
-    // With a single voter, the fault may as well be that one's.
-    if voters.len() > 1 && voters.iter().all(|r| impairment(r) == Some(ReplayFault::NoStream.describe())) {
+    // With a single standby, the fault may as well be that one's. The first to report it may have lost its vote already.
+    let is_starved = |r: &ReplicaId| impairment(r) == Some(ReplayFault::NoStream.describe());
+    if voters.iter().all(is_starved) && database.copies().filter(is_starved).count() > 1 {
         return Some((
             *voters.first()?,
             format!("no secondary gets WAL from {primary}; another copy becomes the primary"),

@@ -245,14 +245,19 @@ async fn invalid_statements_change_nothing() {
 }
 
 #[tokio::test]
-async fn a_database_needs_three_fault_domains() {
+async fn a_database_needs_two_of_three_fault_domains() {
     let port = port().await;
     let client = admin(&port).await;
     client.batch_execute("CREATE SERVER demo ADMIN demo PASSWORD 'demo'").await.unwrap();
-    *port.cluster.usable.lock() = [NodeId(1), NodeId(2)].into();
+    *port.cluster.usable.lock() = [NodeId(1)].into();
     let (code, text) = refused(&client, "CREATE DATABASE demo.app").await;
     assert_eq!(code, "53000");
-    assert!(text.contains("3 nodes in different fault domains are needed, 2 are usable"), "{text}");
+    assert!(text.contains("3 nodes in different fault domains are needed, 1 "), "{text}");
+    port.cluster.usable.lock().insert(NodeId(2));
+    client.batch_execute("CREATE DATABASE demo.app").await.unwrap();
+    let map = port.cluster.state();
+    let database = map.database_named("demo", "app").unwrap();
+    assert_eq!((database.replicas.len(), database.copies), (2, 3));
 }
 
 #[tokio::test]

@@ -57,10 +57,11 @@ fn nothing_changes_where_all_are_damaged() {
 fn a_primary_that_feeds_no_secondary_is_replaced() {
     let mut world = World::new(4);
     world.run_for(11_000);
-    let Configuration { primary, voters, .. } = world.db().current.clone();
-    let starved = RunState::Impaired(replay::ReplayFault::NoStream.describe().to_owned());
-    voters.iter().for_each(|voter| world.replicas.get_mut(voter).unwrap().run = starved.clone());
+    let primary = world.db().current.primary;
+    world.starved.insert(NodeId(2));
+    world.run_until("one has lost its vote", |w| w.db().current.voters.len() == 1);
+    world.starved.insert(NodeId(3));
     world.run_until("switching", |w| w.db().phase.name() == "switching");
-    voters.iter().for_each(|voter| world.replicas.get_mut(voter).unwrap().run = RunState::Running);
+    world.starved.clear();
     world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
 }

@@ -54,6 +54,8 @@ pub(super) struct World {
     pub recovering: BTreeSet<ReplicaId>,
     /// Nodes whose standbys have an hour of WAL to replay.
     pub lagging: BTreeSet<NodeId>,
+    /// Nodes whose standbys get no WAL.
+    pub starved: BTreeSet<NodeId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// Nodes without room even for a promise or a configuration file.
@@ -102,6 +104,7 @@ impl World {
             rewinds: true,
             unheard: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            starved: BTreeSet::new(),
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
             unwritable: BTreeSet::new(),
@@ -211,6 +214,9 @@ impl World {
                 _ if self.recovering.contains(id) => RunState::Starting,
                 RunState::Running if self.full.contains(&node) => {
                     RunState::Impaired("its disk is full".into())
+                }
+                RunState::Running if self.starved.contains(&node) => {
+                    RunState::Impaired(crate::decide::replay::ReplayFault::NoStream.describe().into())
                 }
                 run => run.clone(),
             };
