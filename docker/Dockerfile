@@ -25,7 +25,7 @@ FROM ${DEBIAN} AS source
 RUN mkdir -p /etc/postgresql-common \
     && echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.conf \
     && apt-get update \
-    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends postgresql-15 \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ca-certificates postgresql-15 \
     && rm -rf /var/lib/apt/lists/*
 COPY docker/entrypoint packages/scripts/make-users /usr/local/bin/
 RUN make-users --image

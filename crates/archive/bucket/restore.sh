@@ -55,7 +55,7 @@ RESTORE_ENDING=.zst
 command -v zstd >/dev/null || die "install zstd"
 pg_ctl --version 2>/dev/null | grep -q " $(fact major)[^0-9]" || die "put the programs of PostgreSQL $(fact major) first in PATH"
 if [ -n "$time" ]; then
-    time=$(printf '%s\n' "$time" | sed -E 's/^ +| +$//g; s/ ?(Z|UTC|\+00|\+00:?00)$//; s/T/ /')
+    time=$(printf '%s\n' "$time" | sed -E 's/^ +| +$//g; s/ ?(Z|UTC|GMT|\+00|\+00:?00)$//; s/T/ /')
     printf '%s\n' "$time" | grep -Eqx '[0-9]{4}(-[0-9]{2}){2} [0-9]{2}(:[0-9]{2}){2}(\.[0-9]{1,6})?' ||
         die "write the time in UTC, as '2026-12-18 14:02:11'"
 fi
@@ -74,6 +74,9 @@ if [ "$(fact encrypted)" = 1 ]; then
     folder=${RESTORE_BRANCH%/*}
     server=${folder%/*}
     keys=${server%/*/*}/keys/${server##*/}/${folder##*/}
+    # An editor may have added a BOM, spaces or carriage returns.
+    sed -n '/#/d; s/.*\(AGE-SECRET-KEY-1[0-9A-Z]*\).*/\1/p' "$key" >"$RESTORE_WORK/key"
+    if [ -s "$RESTORE_WORK/key" ]; then key=$RESTORE_WORK/key; fi
     for wrapped in "$keys"/*.age; do age -d -i "$key" "$wrapped" 2>/dev/null || :; done >"$RESTORE_WORK/keys"
     [ -s "$RESTORE_WORK/keys" ] || die "that key opens nothing in $keys"
 fi
@@ -88,6 +91,10 @@ for candidate in "$RESTORE_BRANCH"/base/*"$RESTORE_ENDING"; do
     if [ -e "$candidate" ] && is_by_target "${name%%_*}"; then base=$candidate; fi
 done
 [ -n "$base" ] || die "no base backup had ended by then; the names in $RESTORE_BRANCH/base begin with their times"
+
+# PostgreSQL stops only at a commit behind the target. If the archive is complete beyond it and has none, all is replayed.
+newest_time() { ls "$RESTORE_BRANCH/index" "$RESTORE_BRANCH/log" 2>/dev/null | sed -nE "s/^$1.*_([0-9-]+T[^_Z]*Z).*/\1/p" | sort | tail -n 1; }
+if [ -n "$time" ] && is_by_target "$(newest_time '[0-9A-F]{24}')" && ! is_by_target "$(newest_time quiet)"; then time=''; fi
 
 echo "unpacking ${base##*/}"
 unpack "$base" "$RESTORE_WORK/manifest" || die "the base backup is damaged; move it away to use an older one"

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_pg_files::wal::Segments;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use uuid::Uuid;
 
 const FACTS: &str = "facts";
 const FORMAT: u64 = 1;
@@ -147,6 +148,16 @@ impl Branch {
 
     pub(crate) async fn delete(&self, names: &[ObjectName]) -> ArchiveResult<()> {
         self.store.delete(names.iter().map(|name| self.path(name)).collect()).await
+    }
+
+    /// Fails with the first that the catalogue lacks.
+    pub fn check_packs<'a>(
+        &self,
+        catalogue: &Catalogue,
+        packs: impl IntoIterator<Item = &'a Uuid>,
+    ) -> ArchiveResult<()> {
+        let lost = packs.into_iter().map(|pack| ObjectName::Pack(*pack)).find(|pack| !catalogue.has(pack));
+        lost.map_or(Ok(()), |lost| Err(ArchiveError::Missing(self.path(&lost))))
     }
 
     pub(crate) async fn store_time(&self) -> ArchiveResult<Moment> {

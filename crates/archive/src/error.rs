@@ -12,7 +12,7 @@ pub enum ArchiveError {
     #[error("the store's credentials cannot be used: {0}")]
     Credentials(String),
     /// Trying again may help.
-    #[error("the store failed at {object}: {why}")]
+    #[error("the store failed: {why} (at {object})")]
     Store { object: String, why: String },
     #[error("{0} is not in the store")]
     Missing(String),
@@ -98,4 +98,12 @@ impl From<ArchiveError> for SqlError {
         };
         SqlError::new(code, error.to_string()).hint(hint)
     }
+}
+
+/// An error with its sources, without the layers that only quote the next one and name the request.
+pub(crate) fn cause_of(error: &dyn std::error::Error) -> String {
+    let layers =
+        Vec::from_iter(std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string));
+    let is_own = |(at, text): &(usize, &String)| layers.get(at + 1).is_none_or(|next| !text.contains(next));
+    Vec::from_iter(layers.iter().enumerate().filter(is_own).map(|(_, text)| text.as_str())).join(": ")
 }

@@ -1,7 +1,9 @@
-//! The leader deletes the archives that were purged, and those whose time is over.
+//! The leader deletes the archives that were purged, and those whose time is over. It also gives ended archives the
+//! recovery keys that are set now.
 
 use crate::context::{BackupNode, StoreLane};
 use crate::metrics;
+use crate::opening::ArchiveLabel;
 use crate::summary::span;
 use quorate_clock::unix_ms;
 use quorate_model::BackupCommand;
@@ -19,6 +21,7 @@ const SETTLE_MS: u64 = 600_000;
 /// Runs until it is dropped.
 pub async fn run(node: Arc<BackupNode>) {
     let mut tried = BTreeMap::<(ArchiveId, bool), Instant>::new();
+    let mut rekeyed = BTreeMap::<ArchiveId, (ArchiveLabel, Option<Instant>)>::new();
     loop {
         sleep(TICK).await;
         let (map, now_ms) = (node.map(), unix_ms());
@@ -26,6 +29,21 @@ pub async fn run(node: Arc<BackupNode>) {
             continue;
         }
         tried.retain(|_, at| at.elapsed() < AGAIN_AFTER);
+        rekeyed.retain(|id, (_, failed)| {
+            map.backups.get(*id).is_some() && failed.is_none_or(|at| at.elapsed() < AGAIN_AFTER)
+        });
+        for record in map
+            .backups
+            .all()
+            .filter(|record| matches!(record.life, ArchiveLife::Ended { .. }) && record.place.keys.is_some())
+        {
+            let label = ArchiveLabel::of(&map, record);
+            if rekeyed.get(&record.id).is_none_or(|(known, _)| *known != label) {
+                let written = node.write_label(record, &label, StoreLane::Patient).await;
+                let failed = written.inspect_err(|error| tracing::warn!(folder = record.place.folder, %error, "an ended archive lacks the new recovery key"));
+                rekeyed.insert(record.id, (label, failed.err().map(|_| Instant::now())));
+            }
+        }
         let is_due = |record: &&ArchiveRecord| match record.life {
             ArchiveLife::Written => false,
             // An undrop would continue it.

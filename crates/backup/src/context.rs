@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use quorate_archive::archive::Archive;
 use quorate_archive::error::ArchiveResult;
 use quorate_archive::keys::Keyring;
+use quorate_archive::names::BaseId;
 use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveNote, ArchivePlace};
@@ -20,6 +21,7 @@ use std::sync::{Arc, Weak};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
 
 /// Of the threads that take base backups and run proofs.
 const PATIENT_NICENESS: i32 = 10;
@@ -44,6 +46,8 @@ pub struct KeptReplica {
     pub roster: Mutex<Assignments>,
     /// Makes a standby ask its primary at once.
     pub wake: Notify,
+    /// Those of the base backup that the last survey checked. Its manifest may have a gigabyte.
+    pub packs: Mutex<Option<(BaseId, Vec<Uuid>)>>,
 }
 
 /// Which runtime's threads a store's connections run on.

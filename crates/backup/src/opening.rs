@@ -16,16 +16,23 @@ use uuid::Uuid;
 pub struct ArchiveLabel {
     description: Option<DatabaseDescription>,
     recovery_keys: Vec<String>,
+    pub address: String,
 }
 
 impl ArchiveLabel {
-    /// A dropped database's stays as it was.
+    /// The description of an ended archive stays as it was.
     pub fn of(map: &PartitionMap, record: &ArchiveRecord) -> ArchiveLabel {
         let is_written =
             map.backups.written(record.id.database).is_some_and(|written| written.id == record.id);
         let database = map.databases.get(&record.id.database).filter(|_| is_written);
-        let keys = database.and_then(|database| map.archive_policy(database).recovery_keys);
+        let heir =
+            map.database_named(&record.server, &record.name).filter(|heir| heir.server == record.server_id);
+        let keys = match map.databases.get(&record.id.database).or(heir) {
+            Some(database) => map.archive_policy(database).recovery_keys,
+            None => map.policy_over(None, Some(record.server_id)).recovery_keys,
+        };
         ArchiveLabel {
+            address: record.place.address.clone(),
             description: database.and_then(|database| DatabaseDescription::of(map, database)),
             recovery_keys: keys.into_iter().flat_map(|keys| keys.split(',')).map(str::to_owned).collect(),
         }

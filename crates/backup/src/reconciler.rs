@@ -41,8 +41,12 @@ pub async fn supervise(node: Arc<BackupNode>) {
         for instance in node.parts.agent.instances() {
             let (id, mut replicas) = (instance.replica(), node.replicas.lock());
             if !replicas.contains_key(&id) && served(&map, &instance).is_some_and(is_archived) {
-                let kept =
-                    Arc::new(KeptReplica { instance, roster: Default::default(), wake: Default::default() });
+                let kept = Arc::new(KeptReplica {
+                    instance,
+                    roster: Default::default(),
+                    wake: Default::default(),
+                    packs: Default::default(),
+                });
                 replicas.insert(id, kept.clone());
                 tokio::spawn(node.stop.clone().run_until_cancelled_owned(keep(node.clone(), kept)));
             }

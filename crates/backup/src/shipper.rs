@@ -315,6 +315,9 @@ impl BranchState {
     ) -> ArchiveResult<(ArchiveMark, bool)> {
         let (label, known) =
             (ArchiveLabel::of(&node.map(), record), kept.roster.lock().follow(self.key).mark);
+        if self.label.as_ref().is_some_and(|former| former.address != label.address) {
+            (self.archiver, self.own_end) = (None, None);
+        }
         let archiver = match &mut self.archiver {
             Some(archiver) if self.label.as_ref() == Some(&label) => archiver,
             Some(archiver) => node.write_label(record, &label, StoreLane::Urgent).await.map(|()| archiver)?,

@@ -37,7 +37,8 @@ features! {
     Parameters: 0, 9, replayed: false;
     /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
     FailoverSettings: 0, 9, replayed: false;
-    /// Scrubs, the repair of damaged replicas, the guard against wraparound, and databases that begin with two replicas.
+    /// Scrubs, the repair of damaged replicas, the guard against wraparound, databases that begin with two replicas,
+    /// and archives that outlast a change of credentials.
     Repair: 0, 9, replayed: false;
 }
 

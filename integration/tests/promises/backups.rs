@@ -3,6 +3,7 @@
 
 mod churn;
 mod disasters;
+mod mishaps;
 mod peers;
 mod restores;
 #[path = "../../../crates/archive/tests/postgres/s3.rs"]

@@ -7,7 +7,21 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
-pub const SET: StatementSpec = StatementSpec::for_drivers(&["SET"], |cursor| ignore(cursor, "SET"));
+pub const SET: StatementSpec = StatementSpec::for_drivers(&["SET"], |cursor| {
+    let _ = cursor.accept("SESSION") || cursor.accept("LOCAL");
+    let is_zone = cursor.accept("TIMEZONE") || cursor.accept("TIME");
+    let is_utc = |word: &str| {
+        ["utc", "gmt", "default", "local"]
+            .iter()
+            .any(|zone| word.to_lowercase().trim_end_matches(['\'', '"']).ends_with(zone))
+    };
+    let mut last = "";
+    while let Some(lexeme) = cursor.peek() {
+        last = &lexeme.raw;
+        cursor.skip();
+    }
+    Ok(if is_zone && !is_utc(last) { Arc::new(OtherTimeZone) } else { Arc::new(Ignored("SET")) })
+});
 pub const RESET: StatementSpec = StatementSpec::for_drivers(&["RESET"], |cursor| ignore(cursor, "RESET"));
 pub const DISCARD: StatementSpec =
     StatementSpec::for_drivers(&["DISCARD"], |cursor| ignore(cursor, "DISCARD ALL"));
@@ -29,6 +43,21 @@ struct Ignored(&'static str);
 impl AdminStatement for Ignored {
     async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Done(self.0))
+    }
+}
+
+#[derive(Debug)]
+struct OtherTimeZone;
+
+#[async_trait::async_trait]
+impl AdminStatement for OtherTimeZone {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        session
+            .warn(
+                "the time zone stays UTC here; give times with their offset, as in '14:02:11+01'".to_owned(),
+            )
+            .await;
+        Ok(StatementResult::Done("SET"))
     }
 }
 

@@ -9,11 +9,14 @@ use crate::branch::Branch;
 use crate::catalogue::Catalogue;
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::names::{BaseId, ObjectName, moment};
+use bytes::Bytes;
+use chrono::TimeDelta;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use manifest::BaseManifest;
 use packer::{FullPack, Packer};
 use quorate_model::{Lsn, Timeline};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -23,6 +26,9 @@ use tokio_postgres::Client;
 pub const BACKUP_LIMIT: Duration = Duration::from_secs(24 * 3600);
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 const UPLOADS_AT_ONCE: usize = 2;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// An older pack is not shared, so that a bucket's lifecycle rule can be set to spare every pack in use.
+const MAX_SHARED_AGE: TimeDelta = TimeDelta::days(28);
 
 pub struct BaseSource {
     /// A superuser's, at the standby. Dropping it ends the backup there, whatever has happened.
@@ -32,6 +38,8 @@ pub struct BaseSource {
     pub shares_blocks: bool,
     /// How far every later primary will hold the standby's log. A backup may hold nothing that a failover takes back.
     pub settled: watch::Receiver<Lsn>,
+    /// For how long a request that fails is repeated, once the backup has begun.
+    pub patience: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +73,7 @@ async fn take_in_time(
     source: BaseSource,
     progress: &watch::Sender<BaseProgress>,
 ) -> ArchiveResult<TakenBase> {
-    let BaseSource { session, data, shares_blocks, mut settled } = source;
+    let BaseSource { session, data, shares_blocks, mut settled, patience } = source;
     let has_checksums = check_standby(branch, &session).await?;
     let former = if shares_blocks { last_manifest(branch, &branch.catalogue().await?).await? } else { None };
     let start =
@@ -85,7 +93,8 @@ async fn take_in_time(
         Ok((id, left_out, blocking(finish).await?))
     };
     // The uploads first, because their failure makes the reader give up too.
-    let ((), (id, left_out, manifest)) = tokio::try_join!(biased; upload(branch, waiting, progress), read)?;
+    let ((), (id, left_out, manifest)) =
+        tokio::try_join!(biased; upload(branch, waiting, patience, progress), read)?;
 
     let is_settled = tokio::time::timeout(SETTLE_LIMIT, settled.wait_for(|settled| *settled >= id.end)).await;
     if !is_settled.is_ok_and(|found| found.is_ok()) {
@@ -93,23 +102,22 @@ async fn take_in_time(
     }
     // After a rewind the same positions would be of another log, but the session would have ended.
     check_standby(branch, &session).await?;
-    let catalogue = branch.catalogue().await?;
-    if let Some(lost) =
-        manifest.packs.keys().map(|pack| ObjectName::Pack(*pack)).find(|pack| !catalogue.has(pack))
-    {
-        return Err(ArchiveError::Missing(branch.path(&lost)));
-    }
-    store(branch, ObjectName::Base(id), blocking(move || manifest.text()).await.into(), progress).await?;
+    let catalogue = repeated(patience, || branch.catalogue()).await?;
+    branch.check_packs(&catalogue, manifest.packs.keys())?;
+    store(branch, ObjectName::Base(id), blocking(move || manifest.text()).await.into(), patience, progress)
+        .await?;
     Ok(TakenBase { id, left_out })
 }
 
 fn upload<'a>(
     branch: &'a Branch,
     mut packs: mpsc::Receiver<FullPack>,
+    patience: Duration,
     progress: &'a watch::Sender<BaseProgress>,
 ) -> BoxFuture<'a, ArchiveResult<()>> {
     let packs = futures::stream::poll_fn(move |context| packs.poll_recv(context));
-    let uploads = packs.map(|pack| store(branch, ObjectName::Pack(pack.id), pack.bytes, progress));
+    let uploads =
+        packs.map(move |pack| store(branch, ObjectName::Pack(pack.id), pack.bytes, patience, progress));
     Box::pin(uploads.buffer_unordered(UPLOADS_AT_ONCE).try_collect())
 }
 
@@ -117,11 +125,28 @@ async fn store(
     branch: &Branch,
     name: ObjectName,
     bytes: Vec<u8>,
+    patience: Duration,
     progress: &watch::Sender<BaseProgress>,
 ) -> ArchiveResult<()> {
-    let stored = branch.ensure(&name, bytes.len(), bytes.into()).await?;
+    let bytes = Bytes::from(bytes);
+    let stored = repeated(patience, || branch.ensure(&name, bytes.len(), bytes.clone())).await?;
     progress.send_modify(|progress| progress.stored_bytes += stored);
     Ok(())
+}
+
+async fn repeated<T, F: Future<Output = ArchiveResult<T>>>(
+    patience: Duration,
+    request: impl Fn() -> F,
+) -> ArchiveResult<T> {
+    let began = tokio::time::Instant::now();
+    loop {
+        match request().await {
+            Err(ArchiveError::Store { .. }) if began.elapsed() < patience => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Returns whether its pages have checksums.
@@ -138,12 +163,21 @@ async fn check_standby(branch: &Branch, session: &Client) -> ArchiveResult<bool>
     Ok(row.get(2))
 }
 
-/// Without the packs that the store has lost.
+/// Without the packs that the store has lost, or has had for too long.
 async fn last_manifest(branch: &Branch, catalogue: &Catalogue) -> ArchiveResult<Option<BaseManifest>> {
     let Some((base, _)) = catalogue.bases().next_back() else { return Ok(None) };
     match BaseManifest::load(branch, base).await {
         Ok(mut manifest) => {
-            manifest.packs.retain(|pack, _| catalogue.has(&ObjectName::Pack(*pack)));
+            let oldest = branch.store_time().await? - MAX_SHARED_AGE;
+            let young = BTreeSet::from_iter(
+                catalogue
+                    .objects
+                    .iter()
+                    .filter(|object| object.stored > oldest)
+                    .map(|object| object.name)
+                    .filter(|name| matches!(name, ObjectName::Pack(_))),
+            );
+            manifest.packs.retain(|pack, _| young.contains(&ObjectName::Pack(*pack)));
             Ok(Some(manifest))
         }
         Err(error) if error.is_unreadable() => Ok(None),

@@ -46,12 +46,17 @@ impl Restore {
         &self.plan
     }
 
+    async fn whole_manifest(&self, base: BaseId) -> ArchiveResult<BaseManifest> {
+        let manifest = BaseManifest::load(&self.branch, base).await?;
+        self.branch.check_packs(&self.catalogue, manifest.packs.keys()).map(|()| manifest)
+    }
+
     /// The size of the base backup's files, and what its packs take in the store. A damaged base is passed over.
     pub async fn base_bytes(&self) -> ArchiveResult<(u64, u64)> {
-        let mut loaded = BaseManifest::load(&self.branch, self.plan.base).await;
+        let mut loaded = self.whole_manifest(self.plan.base).await;
         for older in &self.plan.older_bases {
             if loaded.as_ref().is_err_and(ArchiveError::is_unreadable) {
-                loaded = BaseManifest::load(&self.branch, *older).await;
+                loaded = self.whole_manifest(*older).await;
             }
         }
         let manifest = loaded?;
@@ -72,7 +77,7 @@ impl Restore {
         let (mut base, mut older) = (self.plan.base, self.plan.older_bases.iter());
         loop {
             let attempt = async {
-                let manifest = BaseManifest::load(&self.branch, base).await?;
+                let manifest = self.whole_manifest(base).await?;
                 files::write(&self.branch, manifest, &self.timelines, data, progress).await
             };
             let error = match attempt.await {

@@ -4,7 +4,7 @@ pub mod address;
 mod clients;
 mod credentials;
 
-use crate::error::{ArchiveError, ArchiveResult, blocking};
+use crate::error::{ArchiveError, ArchiveResult, blocking, cause_of};
 use crate::names::Moment;
 use address::{StoreAddress, StoreKind};
 use bytes::Bytes;
@@ -15,12 +15,17 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use uuid::Uuid;
 
 /// For a directory on a file server that hangs, and for a listing of millions. Requests have shorter limits.
 const CALL_LIMIT: Duration = Duration::from_secs(900);
 const REREAD_PAUSE: Duration = Duration::from_secs(1);
+/// The error codes of S3 and Azure for an object that cannot be read until an operator has fetched it.
+const COLD_STORAGE: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
+/// That of S3 for a put without a checksum into a bucket with Object Lock.
+const LACKS_CHECKSUM: &str = "InvalidRequest";
 const PROBES: &str = "probes";
 /// The folder of all archives. In a directory, its presence tells the share from an empty mount point.
 pub(crate) const DATABASES: &str = "databases";
@@ -34,7 +39,8 @@ pub(crate) struct ListedFile {
     pub stored: Moment,
 }
 
-type Connection = (StoreCredentials, Arc<dyn ObjectStore>);
+/// With whether it sends checksums.
+type Connection = (StoreCredentials, Arc<dyn ObjectStore>, bool);
 
 pub struct ArchiveStore {
     address: StoreAddress,
@@ -45,14 +51,24 @@ pub struct ArchiveStore {
     /// Why the last read is being repeated.
     trouble: Mutex<Option<String>>,
     is_marked: bool,
+    /// Only once the store has demanded them, because others refuse them.
+    sends_checksums: AtomicBool,
 }
 
 impl ArchiveStore {
     /// `environment` is where credentials are looked for, unless the address names a file.
     pub fn new(address: StoreAddress, environment: BTreeMap<String, String>) -> ArchiveStore {
-        let (connection, patience, trouble) = Default::default();
+        let (connection, patience, trouble, sends_checksums) = Default::default();
         let environment = Arc::new(environment);
-        ArchiveStore { address, environment, connection, patience, trouble, is_marked: false }
+        ArchiveStore {
+            address,
+            environment,
+            connection,
+            patience,
+            trouble,
+            is_marked: false,
+            sends_checksums,
+        }
     }
 
     /// For one that has had [`ArchiveStore::mark`]: without the mark, every call fails.
@@ -122,10 +138,12 @@ impl ArchiveStore {
         } else if let Some(root) = self.lacking("").await? {
             return Err(ArchiveError::Address(format!("the directory {root} does not exist")));
         }
-        let former = self.connection.lock().clone();
+        let (former, checksums) =
+            (self.connection.lock().clone(), self.sends_checksums.load(Ordering::Relaxed));
         let connection = blocking(move || match (StoreCredentials::read(&address, &environment), former) {
-            (Ok(found), Some(former)) if found == former.0 => Ok(former),
-            (Ok(found), _) => clients::build(&address, &found).map(|client| (found, client)),
+            (Ok(found), Some(former)) if found == former.0 && checksums == former.2 => Ok(former),
+            (Ok(found), _) => clients::build(&address, &found, &environment, checksums)
+                .map(|client| (found, client, checksums)),
             // The file may be half written. If the former ones have expired, the store says so.
             (Err(error), Some(former)) => {
                 tracing::debug!(%error, "going on with the former credentials");
@@ -149,10 +167,15 @@ impl ArchiveStore {
     ) -> ArchiveResult<T> {
         let failure = |why| ArchiveError::Store { object: path.to_owned(), why };
         let called = async {
-            let (credentials, client) = self.connect().await?;
+            let (credentials, client, _) = self.connect().await?;
             work(client, self.locate(path)).await.map_err(|error| match error {
                 object_store::Error::NotFound { .. } => ArchiveError::Missing(path.to_owned()),
-                error => failure(credentials.hidden_in(error.to_string())),
+                error => match credentials.hidden_in(cause_of(&error)) {
+                    why if COLD_STORAGE.iter().any(|code| why.contains(code)) => {
+                        ArchiveError::damaged(path, "it was moved to cold storage")
+                    }
+                    why => failure(why),
+                },
             })
         };
         let answer = tokio::time::timeout(CALL_LIMIT, called).await;
@@ -161,6 +184,17 @@ impl ArchiveStore {
 
     /// False if another object has that name: an earlier one, that of a put at the same time, or a part of this one.
     pub(crate) async fn create(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
+        let had_checksum = self.sends_checksums.load(Ordering::Relaxed);
+        match self.put(path, content.clone()).await {
+            Err(ArchiveError::Store { why, .. }) if why.contains(LACKS_CHECKSUM) => {
+                self.sends_checksums.store(!had_checksum, Ordering::Relaxed);
+                self.put(path, content).await
+            }
+            stored => stored,
+        }
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
         let (bytes, is_conditional) = (content.len() as u64, self.address.is_conditional);
         let put = async move |client: Arc<dyn ObjectStore>, place: Path| {
             if !is_conditional {
@@ -247,6 +281,8 @@ impl ArchiveStore {
 
     /// Leaves an object by which other nodes can tell that they reach the same store.
     pub async fn leave_probe(&self, probe: Uuid) -> ArchiveResult<()> {
+        // No restore could do without listing.
+        self.list(PROBES).await?;
         self.create(&format!("{PROBES}/{probe}"), Bytes::new()).await.map(drop)
     }
 

@@ -57,6 +57,7 @@ async fn a_backup_shares_blocks_finds_a_bad_page_and_gives_way_to_an_older_one()
         session: scene.primary.session().await,
         data: scene.primary.data(),
         shares_blocks: true,
+        patience: Default::default(),
         settled: tokio::sync::watch::channel(quorate_model::Lsn(0)).1,
     };
     let refused = base::take(&scene.branch, source, &tokio::sync::watch::Sender::default()).await;
@@ -102,4 +103,30 @@ async fn a_backup_is_consistent_although_tables_change_vanish_and_come_back() {
     );
     let mut check = as_owner(copy.bin.join("pg_amcheck"));
     run(check.args(["--heapallindexed", "-U", "quorate", "-d", "postgres", "-h"]).arg(copy.home.path()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_pack_is_not_shared_and_a_lost_one_is_named_before_the_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut scene = Scene::begin(&majors()[0], folder.path().to_str().unwrap(), None).await;
+    let packs_of = async |scene: &Scene, base| {
+        let packs = BaseManifest::load(&scene.branch, base).await.unwrap().packs.into_keys();
+        Vec::from_iter(packs.map(|pack| folder.path().join(scene.branch.path(&ObjectName::Pack(pack)))))
+    };
+    let first = scene.base().await;
+    let (old, month_ago) = (
+        packs_of(&scene, first).await,
+        std::time::SystemTime::now() - std::time::Duration::from_secs(29 * 86_400),
+    );
+    old.iter().for_each(|pack| std::fs::File::open(pack).unwrap().set_modified(month_ago).unwrap());
+    let second = scene.base().await;
+    let new = packs_of(&scene, second).await;
+    assert!(new.iter().all(|pack| !old.contains(pack)));
+
+    [&old[0], &new[0]].into_iter().for_each(|pack| std::fs::remove_file(pack).unwrap());
+    let (catalogue, plan) =
+        (scene.branch.catalogue().await.unwrap(), scene.plan(&RestoreTarget::Latest).await.unwrap());
+    let restore =
+        quorate_archive::restore::Restore::prepare(scene.branch.clone(), catalogue, plan).await.unwrap();
+    assert!(matches!(restore.base_bytes().await, Err(ArchiveError::Missing(_))));
 }

@@ -34,7 +34,7 @@ pub async fn fail_over(mut scene: Scene) -> Scene {
     let other = Instance::standby_of(&scene.primary).await;
     // The new standby lacks the log before its copy.
     scene.archive().await.unwrap();
-    let Scene { mut primary, standby, branch, archiver } = scene;
+    let Scene { mut primary, standby, branch, archiver, patience } = scene;
     let mut standbys = [(archiver_at(&other, &branch).await, other), (archiver, standby)];
     write_until_killed(&primary).await;
     for _ in 0..4 {
@@ -67,7 +67,7 @@ pub async fn fail_over(mut scene: Scene) -> Scene {
         }
     }
     standby.start(Some(primary.home.path()));
-    Scene { primary, standby, branch, archiver }
+    Scene { primary, standby, branch, archiver, patience }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,6 +27,11 @@ pub enum StoreFault {
     /// It answers each request after a second.
     Slow,
     RefusesConditions,
+    RefusesListings,
+    /// As a bucket with Object Lock does.
+    DemandsChecksums,
+    HasColdPacks,
+    RefusesPacks,
 }
 
 struct Behaviour {
@@ -132,6 +137,18 @@ async fn answer(
                 request.method() == Method::PUT
             }
             StoreFault::RefusesConditions => request.headers().contains_key("if-none-match"),
+            StoreFault::RefusesListings => {
+                request.uri().query().is_some_and(|query| query.contains("list-type"))
+            }
+            StoreFault::DemandsChecksums => {
+                request.method() == Method::PUT && !request.headers().contains_key("x-amz-checksum-sha256")
+            }
+            StoreFault::HasColdPacks => {
+                request.method() == Method::GET && request.uri().path().contains("/pack/")
+            }
+            StoreFault::RefusesPacks => {
+                request.method() == Method::PUT && request.uri().path().contains("/pack/")
+            }
         });
         behaviour.faulty_answers += usize::from(fault.is_some());
         (behaviour.service.clone(), fault)
@@ -140,7 +157,10 @@ async fn answer(
     let served = service.call(request.map(s3s::Body::from));
     let status = match fault {
         None => return served.await,
-        Some(StoreFault::Unavailable) => 503,
+        Some(StoreFault::Unavailable | StoreFault::RefusesPacks) => 503,
+        Some(StoreFault::RefusesListings) => return Ok(refusal(403, "AccessDenied")),
+        Some(StoreFault::DemandsChecksums) => return Ok(refusal(400, "InvalidRequest")),
+        Some(StoreFault::HasColdPacks) => return Ok(refusal(403, "InvalidObjectState")),
         Some(StoreFault::Lies) => 200,
         Some(StoreFault::LosesAnswers) => served.await.map(|_| 500)?,
         Some(StoreFault::Cuts) => return served.await.inspect(|_| std::fs::write(file, "").unwrap()),
@@ -153,6 +173,13 @@ async fn answer(
         Some(StoreFault::RefusesConditions) => 501,
     };
     Ok(Response::builder().status(status).header("etag", "\"0\"").body(s3s::Body::empty()).unwrap())
+}
+
+fn refusal(status: u16, code: &str) -> s3s::HttpResponse {
+    Response::builder()
+        .status(status)
+        .body(s3s::Body::from(format!("<Error><Code>{code}</Code></Error>")))
+        .unwrap()
 }
 
 /// Appends a frame that zstd skips.

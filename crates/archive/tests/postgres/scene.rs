@@ -37,6 +37,8 @@ pub struct Scene {
     pub standby: Instance,
     pub branch: Branch,
     pub archiver: Archiver,
+    /// Of base backups.
+    pub patience: std::time::Duration,
 }
 
 impl Scene {
@@ -60,7 +62,13 @@ impl Scene {
             archive.save_keys(keys, &[recovery.recipient()]).await.unwrap();
         }
         let branch = archive.begin(BRANCH, facts, keys).await.unwrap();
-        Scene { archiver: archiver_at(&standby, &branch).await, primary, standby, branch }
+        Scene {
+            archiver: archiver_at(&standby, &branch).await,
+            primary,
+            standby,
+            branch,
+            patience: Default::default(),
+        }
     }
 
     /// Returns a time between this commit and the next.
@@ -102,7 +110,13 @@ impl Scene {
 
     pub async fn try_base(&self, shares_blocks: bool) -> ArchiveResult<(TakenBase, BaseProgress)> {
         let (session, settled) = (self.standby.session().await, watch::channel(Lsn(u64::MAX)).1);
-        let source = BaseSource { session, data: self.standby.data(), shares_blocks, settled };
+        let source = BaseSource {
+            session,
+            data: self.standby.data(),
+            shares_blocks,
+            settled,
+            patience: self.patience,
+        };
         let (branch, progress) = (self.branch.clone(), watch::Sender::default());
         // As a task, which is how a daemon runs it.
         let taking = tokio::spawn(async move {

@@ -59,6 +59,16 @@ async fn the_script_restores_every_major_with_the_recovery_key() {
             ledger(&by_script(bin, store, &["-k", key, "-t", &time]).unwrap()).await,
             scene.ledger_at(middle).await
         );
+        let edited = store.join("edited key");
+        std::fs::write(
+            &edited,
+            format!("\u{feff}{}", std::fs::read_to_string(key).unwrap().replace('\n', " \r\n")),
+        )
+        .unwrap();
+        let idle = crate::scene::now().format("%F %T%.6f GMT").to_string();
+        scene.archive().await.unwrap();
+        let copy = by_script(bin, store, &["-k", edited.to_str().unwrap(), "-t", &idle]).unwrap();
+        assert_eq!(ledger(&copy).await, ledger(&scene.primary).await);
         let refusal = |options: &[&str]| by_script(bin, store, options).map(drop).unwrap_err();
         assert!(refusal(&[]).contains("give a recovery key"));
         assert!(refusal(&["-k", key, "-t", "2001-01-01 00:00:00"]).contains("no base backup had ended"));

@@ -151,3 +151,34 @@ async fn the_pieces_of_a_slow_segment_are_merged_and_go_with_it() {
         end
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_locked_bucket_works_a_passing_error_is_waited_out_and_a_cold_pack_is_damage() {
+    let server = S3Server::start().await;
+    server.inject(StoreFault::RefusesListings);
+    let refusal = store_at(&server.address()).leave_probe(uuid::Uuid::nil()).await.unwrap_err().to_string();
+    assert!(refusal.find("AccessDenied").is_some_and(|at| at < 120), "{refusal}");
+    server.heal();
+    let closed = server.address().replace("http://127.0.0.1:", "https://127.0.0.1:");
+    let refusal = store_at(&closed).leave_probe(uuid::Uuid::nil()).await.unwrap_err().to_string();
+    assert!(refusal.contains("(Connect): ") || refusal.contains("ca-certificates"), "{refusal}");
+
+    server.inject(StoreFault::DemandsChecksums);
+    let mut scene = Scene::begin(&majors()[0], &server.address(), None).await;
+    assert_eq!(server.faulty_answers(), 1);
+    server.heal();
+
+    scene.patience = Duration::from_secs(60);
+    server.inject(StoreFault::RefusesPacks);
+    // More than the client's own retries for the packs under way.
+    let heal = async {
+        crate::instance::until("packs were refused", async || (server.faulty_answers() > 8).then_some(()))
+            .await;
+        server.heal();
+    };
+    tokio::join!(scene.base(), heal);
+
+    server.inject(StoreFault::HasColdPacks);
+    let failure = scene.restore(&RestoreTarget::Latest).await.map(drop).unwrap_err();
+    assert!(failure.is_loss() && failure.to_string().contains("cold storage"), "{failure}");
+}

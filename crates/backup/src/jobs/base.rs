@@ -8,6 +8,9 @@ use quorate_archive::error::ArchiveError;
 use quorate_model::disk::Size;
 use tokio::sync::watch;
 
+/// A backup of hours must not begin again for a moment's trouble of the store.
+const PATIENCE: std::time::Duration = std::time::Duration::from_secs(300);
+
 impl JobRun {
     /// `None` if the standby was stopped or promoted meanwhile, which is no fault of the backup.
     pub(super) async fn take_base(&self) -> Option<Result<bool, String>> {
@@ -23,7 +26,13 @@ impl JobRun {
             let (data, shares_blocks) = (instance.paths().data.clone(), !is_base_damaged(&self.record));
             base::take(
                 &open.branch,
-                BaseSource { session, data, shares_blocks, settled: self.settled.clone() },
+                BaseSource {
+                    session,
+                    data,
+                    shares_blocks,
+                    settled: self.settled.clone(),
+                    patience: PATIENCE,
+                },
                 &progress,
             )
             .await

@@ -6,14 +6,15 @@ use crate::opening::OpenBranch;
 use crate::summary::span;
 use crate::{metrics, summary};
 use quorate_archive::archive::data_loss_of;
+use quorate_archive::base::manifest::BaseManifest;
 use quorate_archive::catalogue::Catalogue;
-use quorate_archive::error::ArchiveResult;
+use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::names::moment;
 use quorate_archive::prune::prune;
 use quorate_archive::retention::RetentionPolicy;
 use quorate_clock::unix_ms;
 use quorate_model::EventKind;
-use quorate_model::backups::{ArchiveContents, ArchiveNote, LogGap};
+use quorate_model::backups::{ArchiveContents, ArchiveNote, BackupProof, LogGap};
 
 impl JobRun {
     /// True if log is missing that the archiver may still have. A gap is told only after it has tried.
@@ -58,9 +59,42 @@ impl JobRun {
         let reached = self.kept.roster.lock().mark.map(|mark| mark.keep_from);
         let (current, older) =
             (open.branch.catalogue_for_restore().await?, self.older_branches(&open).await?);
+        self.check_last_base(&open, &current).await?;
         let is_cut_short = current.is_cut_short || current.runs.last().map(|run| run.range.end) < reached;
         let older = Vec::from_iter(older.into_iter().map(|(_, catalogue)| catalogue));
         Ok((summary::contents(self.data_loss, &current, &older), is_cut_short, pruned))
+    }
+
+    /// One that lacks a pack counts like one whose proof has failed, so a full base backup follows.
+    async fn check_last_base(&self, open: &OpenBranch, catalogue: &Catalogue) -> ArchiveResult<()> {
+        let Some(base) = catalogue.usable_base() else { return Ok(()) };
+        let known = self.kept.packs.lock().take().filter(|(of, _)| *of == base);
+        let check = async {
+            let packs = match known {
+                Some((_, packs)) => packs,
+                None => BaseManifest::load(&open.branch, base).await?.packs.into_keys().collect(),
+            };
+            open.branch.check_packs(catalogue, &self.kept.packs.lock().insert((base, packs)).1)
+        };
+        let why = match check.await {
+            Err(error) if error.is_unreadable() => shortened(&error.to_string()),
+            checked => return checked,
+        };
+        let (base, last) = (summary::note_of(base), self.record.proof.as_ref());
+        if last.is_some_and(|proof| proof.base == base && proof.failure.is_some()) {
+            return Ok(());
+        }
+        let event = (
+            EventKind::BackupFailed,
+            format!("the last base backup cannot be restored, so a new one follows: {why}"),
+        );
+        let replay_rate = last.and_then(|proof| proof.replay_rate);
+        let proof =
+            BackupProof { at_ms: unix_ms(), base, restore_ms: 0, bytes: 0, replay_rate, failure: Some(why) };
+        self.node
+            .note(self.record.id, ArchiveNote::Proof(proof), Some(event))
+            .await
+            .map_err(ArchiveError::Source)
     }
 
     /// Those from before a forced recovery. One that was never begun in full holds nothing.

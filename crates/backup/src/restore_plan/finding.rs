@@ -4,6 +4,7 @@ use super::preparing::{FoundSource, replaced_by};
 use super::records;
 use super::request::{ForeignArchive, RestoreGoal, RestoreOrigin, RestoreRequest, at_ms, shown};
 use crate::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
+use quorate_archive::error::ArchiveError;
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
@@ -166,6 +167,17 @@ fn archives_meant(
                 .hint("If that result was undropped, restore it by its new name. SHOW BACKUPS lists all."));
         }
     }
+    // A former store may be gone, and an archive that had ended by then has nothing to add.
+    let began_by = |record: &&ArchiveRecord, time| {
+        record.contents.as_ref().and_then(|known| known.from_ms).is_some_and(|ms| at_ms(ms) <= time)
+    };
+    if let RestoreTarget::Time(time) = *target
+        && records.iter().any(|record| record.life == ArchiveLife::Written && began_by(record, time))
+    {
+        records.retain(
+            |record| !matches!(record.life, ArchiveLife::Ended { at_ms: ms, .. } if at_ms(ms) < time),
+        );
+    }
     if records.is_empty() {
         return Err(records::no_archive(&name.to_string()));
     }
@@ -188,8 +200,15 @@ async fn foreign_sources(
     );
     let (count, folders) =
         (found.len(), Vec::from_iter(found.iter().map(|(folder, _)| folder.clone())).join(", "));
+    let opened =
+        Vec::from_iter(found.iter().filter(|(_, source)| source.is_ok()).map(|(folder, _)| folder.clone()))
+            .join(", ");
+    let explain = |error: ArchiveError| match opened.is_empty() {
+        true => SqlError::from(error),
+        false => SqlError::from(error).hint(format!("FOLDER chooses one of those that open: {opened}.")),
+    };
     for (_, source) in found {
-        let (source, mut until) = (source?, None);
+        let (source, mut until) = (source.map_err(explain)?, None);
         if count > 1 {
             clusters.insert(backups.description(&source).await?.cluster);
             until = backups.branches(&source).await?.iter().find_map(|branch| branch.until());

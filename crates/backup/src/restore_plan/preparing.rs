@@ -41,6 +41,13 @@ pub fn prepare(
     if let Some(database) = replaced.filter(|_| request.goal == RestoreGoal::Recovery) {
         check_no_copy_is_ahead(cluster, database, source)?;
     }
+    if let Some(risk) = replaced.and_then(|database| risk_of_two_writers(map, database, &cluster.reports)) {
+        if !request.accepts_loss {
+            return Err(SqlError::wrong_state(risk)
+                .hint("Restore TO another name; or switch those nodes off, and add ACCEPT DATA LOSS."));
+        }
+        notices.push(SqlError::warning(risk));
+    }
     let server = map.server_named(&target.server);
     if target.server != about.server.name {
         lookup::server(map, &target.server)?;
@@ -143,6 +150,23 @@ pub(super) fn replaced_by<'m>(
             })
         }
     }
+}
+
+/// If enough replicas to commit do not answer, they may be cut off together, and would not learn of the exchange.
+fn risk_of_two_writers(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> Option<String> {
+    let silent = database
+        .members()
+        .into_iter()
+        .filter(|member| reports.iter().all(|report| report.replica != *member));
+    let nodes =
+        Vec::from_iter(silent.filter_map(|member| database.node_of(member)).map(|node| map.name_of(node)));
+    (nodes.len() > database.current.k as usize).then(|| {
+        format!(
+            "{} do not answer, and may go on committing to the former {}; such commits would be lost",
+            nodes.join(" and "),
+            map.full_name(database)
+        )
+    })
 }
 
 /// Whoever has a copy with later commits loses less by an ordinary forced recovery.

@@ -37,6 +37,8 @@ pub struct RestoreRequest {
     pub goal: RestoreGoal,
     pub point: RestorePoint,
     pub key: Option<String>,
+    /// It may replace a database that is still written behind a partition.
+    pub accepts_loss: bool,
 }
 
 impl RestoreRequest {

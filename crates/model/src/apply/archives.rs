@@ -4,9 +4,9 @@ use super::facts::merged;
 use crate::backups::settings::{ArchiveOwner, ArchiveSetting};
 use crate::backups::{
     ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand, MAX_ARCHIVES_OF_SERVER,
-    MAX_NAMED_POINTS, RequestedJobKind,
+    MAX_NAMED_POINTS, RequestedJobKind, is_same_store,
 };
-use crate::{CommandError, CommandResult, DatabaseId, Facts, PartitionMap, Phase};
+use crate::{CommandError, CommandResult, DatabaseId, Facts, Feature, PartitionMap, Phase};
 
 type Applied = Result<CommandResult, CommandError>;
 
@@ -65,6 +65,24 @@ impl PartitionMap {
         }
     }
 
+    /// If only the way to the database's store has changed, its archive goes on, and ended ones there take that way too.
+    fn follow_address(&mut self, id: DatabaseId) -> Result<(), CommandError> {
+        let new = self.archive_policy(self.database(id)?).address.map(str::to_owned);
+        let old = self.backups.written(id).map(|record| record.place.address.clone());
+        let Some((old, new)) = old.zip(new).filter(|(old, new)| old != new && is_same_store(old, new)) else {
+            return Ok(());
+        };
+        let follows = |record: &&ArchiveRecord| {
+            record.place.address == old && (record.id.database == id || record.life != ArchiveLife::Written)
+        };
+        for archive in Vec::from_iter(self.backups.all().filter(follows).map(|record| record.id)) {
+            if let Some(record) = self.backups.archives.get_mut(&archive) {
+                record.place.address.clone_from(&new);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn archive_mut(&mut self, id: ArchiveId) -> Result<&mut ArchiveRecord, CommandError> {
         let record = self.backups.archives.get_mut(&id).filter(|record| !record.is_deleting());
         record
@@ -79,6 +97,9 @@ impl PartitionMap {
         new: Option<(ArchivePlace, uuid::Uuid)>,
         now_ms: u64,
     ) -> Result<(), CommandError> {
+        if self.supports(Feature::Repair) {
+            self.follow_address(id)?;
+        }
         let database = self.database(id)?;
         let policy = self.archive_policy(database);
         let is_arranged = self.backups.written(id).is_some_and(|record| record.place.suits(&policy));

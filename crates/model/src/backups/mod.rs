@@ -352,6 +352,19 @@ fn absence(fact: &str, value: &str) -> Option<std::ops::Range<u64>> {
     Some(fact.strip_prefix(ABSENT)?.parse().ok()?..value.parse().ok()?)
 }
 
+/// Whether two addresses differ at most in the options that say how the store is reached.
+pub fn is_same_store(one: &str, other: &str) -> bool {
+    let place = |address: &str| {
+        let is_of_access = |part: &&str| {
+            ["credentials=", "conditional=", "region="]
+                .iter()
+                .any(|name| part.to_lowercase().starts_with(name))
+        };
+        BTreeSet::from_iter(address.split(['?', '&']).filter(|part| !is_of_access(part)).map(str::to_owned))
+    };
+    one == other || !one.starts_with('/') && place(one) == place(other)
+}
+
 impl ArchivePlace {
     pub fn suits(&self, policy: &ArchivePolicy<'_>) -> bool {
         policy.address == Some(&self.address) && policy.recovery_keys.is_some() == self.keys.is_some()

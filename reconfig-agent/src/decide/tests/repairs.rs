@@ -56,6 +56,7 @@ fn nothing_changes_where_all_are_damaged() {
 #[test]
 fn a_primary_that_feeds_no_secondary_is_replaced() {
     let mut world = World::new(4);
+    world.lose_node(4);
     world.run_for(11_000);
     let primary = world.db().current.primary;
     world.starved.insert(NodeId(2));

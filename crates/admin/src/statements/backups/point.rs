@@ -18,6 +18,7 @@ pub fn read_point(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, SqlError
             cursor.text("the restore point's name, in quotes")?,
         )));
     }
+    let _ = cursor.accept("TIMESTAMP") || cursor.accept("TIMESTAMPTZ");
     let (is_position, at) = (cursor.accept("LSN"), cursor.at());
     let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
     let point =
@@ -38,14 +39,27 @@ fn parse(given: &str) -> Option<RestorePoint> {
         Ok(lsn) => RestoreTarget::Lsn(lsn),
         _ if text.starts_with(|c: char| c.is_ascii_digit()) => RestoreTarget::Time(time(&text)?),
         _ if text.is_empty() => return None,
-        _ => RestoreTarget::Name(given.to_owned()),
+        // As `date -u` prints it.
+        _ => match NaiveDateTime::parse_from_str(&text, "%a %b %e %H:%M:%S utc %Y") {
+            Ok(time) => RestoreTarget::Time(time.and_utc()),
+            Err(_) => RestoreTarget::Name(given.to_owned()),
+        },
     }))
 }
 
 /// Without an offset it is in UTC, like every time that the admin port shows.
 fn time(lower: &str) -> Option<Moment> {
-    let text = lower.trim_end_matches("utc").trim_end_matches('z').trim_end().replacen('t', " ", 1);
-    ["%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%d %H:%M"].iter().find_map(|form| {
+    let mut text = lower
+        .trim_end_matches("utc")
+        .trim_end_matches("gmt")
+        .trim_end_matches('z')
+        .trim_end()
+        .replacen('t', " ", 1);
+    // An offset of one digit.
+    if matches!(text.as_bytes(), [.., b'+' | b'-', b'0'..=b'9']) {
+        text.insert(text.len() - 1, '0');
+    }
+    ["%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%d %H:%M", "%Y%m%d %H%M%S%.f"].iter().find_map(|form| {
         let with_offset = DateTime::parse_from_str(&text, &format!("{form} %#z")).map(|time| time.to_utc());
         with_offset.or_else(|_| NaiveDateTime::parse_from_str(&text, form).map(|time| time.and_utc())).ok()
     })
@@ -69,6 +83,10 @@ mod tests {
             "2026-12-18 08:32:00 -0530",
             "2026-12-18 14:02:00 UTC",
             "2026-12-18 14:02",
+            "2026-12-18 14:02:00 GMT",
+            "2026-12-18 15:02:00+1",
+            "20261218T140200Z",
+            "Fri Dec 18 14:02:00 UTC 2026",
         ] {
             assert_eq!(parse(text), noon, "{text}");
         }

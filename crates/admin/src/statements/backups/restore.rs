@@ -22,7 +22,7 @@ use syntax::read_request;
 pub const RESTORE: StatementSpec = StatementSpec {
     words: &["RESTORE", "DATABASE"],
     permission: Permission::ADMIN,
-    syntax: "RESTORE DATABASE s.d TO s.copy [AS OF point] [KEY 'k']; RESTORE DATABASE s.d IN PLACE [AS OF point] [KEY 'k']; \
+    syntax: "RESTORE DATABASE s.d TO s.copy [AS OF point] [KEY 'k']; RESTORE DATABASE s.d IN PLACE [AS OF point] [ACCEPT DATA LOSS] [KEY 'k']; \
         RESTORE DATABASE s.d FROM ARCHIVE 'address' [FOLDER 'f'] [RECOVERY KEY 'AGE-SECRET-KEY-1…'] [TO s.copy | IN PLACE] [AS OF point]",
     help: "makes a database from an archive; point: '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', \
         NAME 'before_deploy', or by default LATEST; IN PLACE: the result takes the database's name, whose sessions end and \
@@ -52,7 +52,7 @@ pub const EXPLAIN: StatementSpec = StatementSpec {
         let mut request = read_request(cursor, is_dropped)?;
         // Without a goal, only the source is asked about.
         if request.goal == RestoreGoal::Unnamed && matches!(request.origin, RestoreOrigin::Named) {
-            request.goal = RestoreGoal::InPlace;
+            (request.goal, request.accepts_loss) = (RestoreGoal::InPlace, true);
         }
         Ok(Arc::new(ExplainRestore(request)))
     },
@@ -91,7 +91,7 @@ const FIXED_S: f64 = 2.0;
 pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> Arc<dyn AdminStatement> {
     let (origin, goal, point) =
         (RestoreOrigin::Named, RestoreGoal::Recovery, RestorePoint::At(RestoreTarget::Latest));
-    Arc::new(RunRestore(RestoreRequest { name, origin, goal, point, key }))
+    Arc::new(RunRestore(RestoreRequest { name, origin, goal, point, key, accepts_loss: true }))
 }
 
 async fn prepare(

@@ -7,8 +7,9 @@ use crate::statement::StatementContext;
 use crate::statements::StatementSpec;
 use quorate_archive::store::address::{StoreAddress, StoreKind};
 use quorate_backup::Backups;
+use quorate_model::backups::is_same_store;
 use quorate_model::backups::settings::{ArchivePolicy, NONE};
-use quorate_model::settings::{ARCHIVE, SettingGroup};
+use quorate_model::settings::{ARCHIVE, ARCHIVE_KEEP, SettingGroup};
 use quorate_model::{PartitionMap, SettingOwner, SqlError};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -94,8 +95,16 @@ pub async fn tell_consequences(
     before: &ArchivePolicy<'_>,
     after: &ArchivePolicy<'_>,
 ) {
-    let is_moved =
-        (before.address, before.recovery_keys.is_some()) != (after.address, after.recovery_keys.is_some());
+    if after.keep_ms < before.keep_ms {
+        let keep = shown(&ARCHIVE_KEEP, &(after.keep_ms / 1_000).to_string());
+        session
+            .warn(format!(
+                "backups older than {keep} will be deleted; setting the former value soon keeps them"
+            ))
+            .await;
+    }
+    let is_moved = !is_same_store(before.address.unwrap_or_default(), after.address.unwrap_or_default())
+        || before.recovery_keys.is_some() != after.recovery_keys.is_some();
     if is_moved && before.address.is_some() {
         session
             .notice("the archives so far end here, and can be restored until their time is over".to_owned())

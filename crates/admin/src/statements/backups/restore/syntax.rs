@@ -11,12 +11,14 @@ use quorate_model::SqlError;
 pub fn read_request(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<RestoreRequest, SqlError> {
     let (name, mut point, mut key) = (cursor.database()?, None, None);
     let mut origin = if is_dropped { RestoreOrigin::Dropped(None) } else { RestoreOrigin::Named };
-    let mut goal = RestoreGoal::Unnamed;
+    let (mut goal, mut accepts_loss) = (RestoreGoal::Unnamed, false);
     while cursor.peek().is_some() {
         if goal == RestoreGoal::Unnamed && cursor.accept("TO") {
             goal = RestoreGoal::New(cursor.database()?);
         } else if goal == RestoreGoal::Unnamed && cursor.accept("IN") {
             goal = cursor.keyword("PLACE").map(|()| RestoreGoal::InPlace)?;
+        } else if !accepts_loss && cursor.accept("ACCEPT") {
+            accepts_loss = cursor.keyword("DATA").and_then(|()| cursor.keyword("LOSS")).map(|()| true)?;
         } else if point.is_none() && cursor.accept("AS") {
             point = Some(read_point(cursor)?);
         } else if matches!(origin, RestoreOrigin::Dropped(None)) && cursor.accept("ID") {
@@ -50,5 +52,6 @@ pub fn read_request(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<Re
         goal,
         point: point.unwrap_or(RestorePoint::At(RestoreTarget::Latest)),
         key,
+        accepts_loss,
     })
 }
