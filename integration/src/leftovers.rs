@@ -10,7 +10,7 @@ use std::time::Duration;
 const SWEEP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Waits until every node holds exactly the replicas that the map assigns to it, and every primary has
-/// exactly one slot per standby.
+/// exactly one slot per replica. Its own keeps the WAL that a rewind would need.
 pub async fn wait_clean(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until("nothing is left behind", SWEEP_LIMIT, async || {
         let admin = cluster.admin().await?;
@@ -47,8 +47,7 @@ async fn slots(primary: &ReplicaRow, replicas: &[ReplicaRow]) -> anyhow::Result<
         FROM pg_replication_slots WHERE NOT temporary";
     let found = copies::query(primary, "postgres", SLOTS).await?;
     let found: BTreeSet<String> = found.split(',').filter(|s| !s.is_empty()).map(str::to_owned).collect();
-    let others = replicas.iter().filter(|r| r.server == primary.server && r.database == primary.database);
-    let expected: BTreeSet<String> =
-        others.filter(|r| r.replica != primary.replica).map(|r| r.replica.clone()).collect();
+    let copies = replicas.iter().filter(|r| r.server == primary.server && r.database == primary.database);
+    let expected: BTreeSet<String> = copies.map(|r| r.replica.clone()).collect();
     Ok((found != expected).then(|| format!("{} has slots {found:?}, not {expected:?}", primary.replica)))
 }

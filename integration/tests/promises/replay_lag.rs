@@ -63,10 +63,16 @@ fn commits_do_not_wait_for_replay() {
 
         // The secondary that still lags has to acknowledge the commits of the new primary.
         delay(secondaries[0], "0").await?;
-        wait::until("one has caught up", HEAL_LIMIT, async || {
+        // Whichever has more WAL must be promoted, so they get the same.
+        ledger.end(&cluster.node(&primary.node)?.app()).await?.verify()?;
+        wait::until("one has replayed, and both have all WAL", HEAL_LIMIT, async || {
+            let end: quorate_model::Lsn =
+                copies::query(primary, "app", "SELECT pg_current_wal_flush_lsn()::text").await?.parse()?;
             let row =
                 admin.until_row("SHOW REPLICAS", &[("replica", &secondaries[0].replica)], HEAL_LIMIT).await?;
-            Ok(if row.number("replay_lag_ms")? == Some(0u64) { Ok(()) } else { Err(row) })
+            let has_all =
+                admin.replicas().await?.iter().all(|replica| replica.flushed().is_ok_and(|lsn| lsn == end));
+            Ok(if has_all && row.number("replay_lag_ms")? == Some(0u64) { Ok(()) } else { Err(row) })
         })
         .await?;
         nemesis::kill_node(cluster, &primary.node)?;
@@ -75,6 +81,7 @@ fn commits_do_not_wait_for_replay() {
             after.primary()?.replica == secondaries[0].replica,
             "the lagging one was promoted: {after:?}"
         );
+        let ledger = begin_ledger(cluster, &primary.node).await?;
         ledger.progress(200, HEAL_LIMIT).await?;
 
         // Only that secondary is left to have those commits, in WAL that its daemon received.
