@@ -6,7 +6,7 @@ use super::ownership::held_for;
 use super::progress::TermProgress;
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
-    Database, DatabaseChange, Feature, NodeId, Operation, OperationState, OperationStep, RunState,
+    Database, DatabaseChange, Feature, NodeId, Operation, OperationState, OperationStep, RunState, Wraparound,
 };
 
 /// How long a switchover that was taken over waits for its target to follow again, milliseconds.
@@ -99,10 +99,7 @@ pub(super) fn next_step(
         return Some(failed(operation, format!("{target} is damaged, and is being replaced")));
     }
     if !view.has_ids_for_election(database) {
-        return Some(failed(
-            operation,
-            "transaction ids have run out, so no new primary could open; see quorate status",
-        ));
+        return Some(failed(operation, Wraparound::NO_ELECTION));
     }
     // Clients go on during the next steps, and so does maintenance.
     if view.lags(target) {

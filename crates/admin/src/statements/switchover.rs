@@ -8,7 +8,7 @@ use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
 use quorate_model::{
     Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SettingOwner, SqlError,
-    SwitchoverOptions, Term, Unit, lookup,
+    SwitchoverOptions, Term, Unit, Wraparound, lookup,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,6 +108,21 @@ impl AdminStatement for Switchover {
                 let message =
                     format!("the primary of {} does not answer, and failover is suspended", self.name);
                 return Err(SqlError::wrong_state(message).hint("RESET failover lets a secondary take over."));
+            }
+            // The coordinator checks this too, by reports that may be a second old.
+            let near = session
+                .context
+                .reports()
+                .await
+                .into_iter()
+                .find(|report| report.replica == record.current.primary);
+            if near
+                .and_then(|report| report.details.wraparound)
+                .is_some_and(|near| near.ids_left <= Wraparound::ELECTION_LIMIT)
+            {
+                return Err(
+                    SqlError::wrong_state(Wraparound::NO_ELECTION).hint("SHOW STATUS names the next step.")
+                );
             }
             // Without a target, any voter may become the primary.
             for node in record.current.voters.iter().filter_map(|voter| record.node_of(*voter)) {

@@ -79,6 +79,7 @@ impl Wraparound {
     pub const HARD_LIMIT: u64 = 10_000_000;
     /// PostgreSQL gives out none of the last three million, and a new primary has to write.
     pub const ELECTION_LIMIT: u64 = 3_100_000;
+    pub const NO_ELECTION: &str = "transaction ids have run out, so no new primary could open";
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

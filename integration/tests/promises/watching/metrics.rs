@@ -49,9 +49,10 @@ pub async fn series(cluster: &Cluster) -> anyhow::Result<()> {
     let used = alerts
         .split(|c: char| !c.is_ascii_lowercase() && c != '_')
         .filter(|word| word.starts_with("quorate_"));
-    // That one exists only for a database with limits.
+    // The first exists only for a database with limits, and the second only on a secondary's node.
+    let elsewhere = ["quorate_throttle_mode", "quorate_replica_replay_lag_seconds"];
     let mut expected =
-        Vec::from_iter(used.filter(|name| *name != "quorate_throttle_mode").map(|name| format!("\n{name}")));
+        Vec::from_iter(used.filter(|name| !elsewhere.contains(name)).map(|name| format!("\n{name}")));
     expected.extend(
         [("database_open", "1"), ("database_copies", "3"), ("commit_wait_seconds", "")]
             .map(|(n, v)| of_app(n, v)),
