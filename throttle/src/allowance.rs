@@ -38,9 +38,21 @@ pub struct Allowance {
     /// For writers while the log is ahead of its rate.
     pub writers: Arc<Lane>,
     pub log: RateBudget,
+    log_meter: Mutex<Option<LogMeter>>,
     pub output: RateBudget,
     logins: RateBudget,
     state: Mutex<State>,
+}
+
+struct LogMeter {
+    position: Box<dyn Fn() -> Option<u64> + Send>,
+    charged: Option<u64>,
+}
+
+impl std::fmt::Debug for LogMeter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.charged.fmt(f)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +71,7 @@ impl Allowance {
             lane: workers.lane(),
             writers: workers.lane(),
             log: RateBudget::new(100),
+            log_meter: Mutex::default(),
             output: RateBudget::new(100),
             logins: RateBudget::new(1_000),
             state: Mutex::default(),
@@ -92,6 +105,28 @@ impl Allowance {
         self.limited.store(!objective.is_empty() || !terms.verdicts.is_empty(), Relaxed);
         state.terms = terms;
         changed
+    }
+
+    /// Charges the WAL from now on. `position` tells how far it has come.
+    pub fn meter_log(&self, position: impl Fn() -> Option<u64> + Send + 'static) {
+        self.log_meter.lock().get_or_insert_with(|| LogMeter { charged: position(), position: Box::new(position) });
+    }
+
+    pub fn stop_metering_log(&self) {
+        *self.log_meter.lock() = None;
+    }
+
+    /// Charges the WAL that was written since the last call, and returns whether there was any. Sessions call it before
+    /// they acknowledge a write, because a fast writer would be megabytes ahead of any timer.
+    pub fn charge_log(&self, now: u64) -> bool {
+        let Some(meter) = &mut *self.log_meter.lock() else { return false };
+        let position = (meter.position)();
+        let written = position.zip(meter.charged).map_or(0, |(end, charged)| end.saturating_sub(charged));
+        meter.charged = meter.charged.max(position);
+        if written > 0 {
+            self.log.charge(written, now);
+        }
+        written > 0
     }
 
     /// False while there is neither an objective nor a verdict.

@@ -137,6 +137,9 @@ impl Relay {
             let tag = &self.down.unprocessed()[HEADER_BYTES..header.total];
             let reads = std::mem::take(&mut throttle.is_copying_out)
                 || READING_TAGS.iter().any(|word| tag.starts_with(word));
+            if !reads {
+                throttle.allowance.charge_log(boot_now());
+            }
             if let Writer::Runs(place @ Some(_)) = &mut throttle.writer {
                 place.take_if(|_| !reads);
                 return false;

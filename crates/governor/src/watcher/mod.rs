@@ -79,21 +79,21 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
     tokio::join!(size, backends, charge_log(&watched));
 }
 
+/// For WAL that no acknowledgement has charged yet, such as that of a `COPY`.
 async fn charge_log(watched: &Watched) {
-    let (mut charged, mut moved): (Option<Lsn>, _) = (None, Instant::now());
+    let mut moved = Instant::now();
     while let Some(WatchRound { tenant, gate, changed, .. }) = watched.round() {
-        if !tenant.is_primary || tenant.objective.is_empty() && gate.allowance.log.rate().is_none() {
-            charged = None;
+        let (allowance, agent, database) = (&gate.allowance, watched.agent.clone(), tenant.database);
+        if !tenant.is_primary || tenant.objective.is_empty() && allowance.log.rate().is_none() {
+            allowance.stop_metering_log();
             let _ = timeout(PACE, changed.log.notified()).await;
             continue;
         }
-        let position = watched.log_position(&tenant);
-        if let Some((now, before)) = position.zip(charged).filter(|(now, before)| now > before) {
-            gate.allowance.log.charge(now.since(before), boot_now());
+        allowance.meter_log(move || Some(agent.acknowledged(database)?.0).filter(|position| *position > 0));
+        if allowance.charge_log(boot_now()) || allowance.log.is_strained(boot_now()) {
             moved = Instant::now();
         }
-        charged = charged.max(position);
-        let is_pressing = gate.allowance.log.rate().is_some() && moved.elapsed() < PACE;
+        let is_pressing = allowance.log.rate().is_some() && moved.elapsed() < PACE;
         sleep(if is_pressing { LOG_PACE } else { QUIET_LOG_PACE }).await;
     }
 }

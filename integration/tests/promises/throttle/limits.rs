@@ -84,9 +84,9 @@ pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
             futures::stream::iter(0..120).map(insert).buffered(in_flight).try_collect::<()>().await?;
             let written = session.value(&format!("SELECT pg_current_wal_insert_lsn() - '{start}'")).await?;
             let written = written.context("no difference")?.parse::<f64>()? / MB;
-            // The first of it is written before the gate knows.
+            // The burst, and what the first requests of a pipeline write before any is acknowledged.
             ensure!(
-                (5.5..2.0 * began.elapsed().as_secs_f64() + 3.0).contains(&written),
+                (5.5..2.0 * began.elapsed().as_secs_f64() + 1.5).contains(&written),
                 "{written} MB of log in {:?}, {in_flight} in flight",
                 began.elapsed()
             );
