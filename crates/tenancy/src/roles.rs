@@ -18,7 +18,7 @@ use held::HeldRoles;
 use quorate_model::backups::RESTORED_FROM;
 use quorate_model::roles::RoleChange;
 use quorate_model::tenants::IS_NEW;
-use quorate_model::{Command, Database, SqlError, TenantCommand};
+use quorate_model::{Command, Database, Event, EventKind, SqlError, TenantCommand};
 use quorate_partition_map::MapError;
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
@@ -106,12 +106,53 @@ pub async fn follow(
         outcome.warnings.extend(run(client, steps).await?);
         held = HeldRoles::read(client, admin).await?;
     }
+    let told = baseline.orphans();
     baseline.remember(&held, &wanted, roles.version, &unpublished, mentioned);
+    for role in baseline.orphans().into_iter().filter(|role| mentioned.contains(role) || !told.contains(role))
+    {
+        let warning = orphaned_role(&role);
+        if is_just_restored {
+            tell_operators(tenancy, database, &warning).await;
+        }
+        outcome.warnings.push(warning);
+    }
     if stored.as_ref() != Some(&baseline) {
         held::store(client, &baseline, stored.is_none()).await?;
     }
     client.batch_execute("COMMIT").await.map_err(from_driver)?;
     Ok(outcome)
+}
+
+fn orphaned_role(role: &str) -> SqlError {
+    let name = postgres_protocol::escape::escape_identifier(role);
+    SqlError::warning(format!(
+        "role \"{role}\" was dropped, and stays in this database without a login because objects depend on it"
+    ))
+    .hint(format!(
+        "ALTER ROLE {name} LOGIN PASSWORD '…' brings it back; REASSIGN OWNED and DROP OWNED let it go."
+    ))
+}
+
+async fn tell_operators(tenancy: &Tenancy, database: &Database, warning: &SqlError) {
+    let event = Event {
+        id: 0,
+        at_ms: quorate_clock::unix_ms(),
+        database: database.id,
+        target: tenancy.map().full_name(database),
+        kind: EventKind::Created,
+        epoch: database.epoch,
+        reason: format!(
+            "after the restore, {}. {}",
+            warning.message,
+            warning.hint.as_deref().unwrap_or_default()
+        ),
+        reported_by: None,
+        from: None,
+        to: None,
+        steps: Vec::new(),
+    };
+    // The tenant is warned too, at its next statement about the role.
+    let _ = tenancy.propose(Command::Record(event)).await;
 }
 
 fn kept_role(role: &str, database: &str) -> SqlError {
@@ -151,7 +192,8 @@ async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<SqlError>, Sql
             Some(instead) => attempt(&instead).await?.is_none(),
             None => false,
         };
-        if !(is_replaced && kind == StepKind::Grant) {
+        // A role that cannot be dropped is an orphan, which has a warning of its own.
+        if kind != StepKind::Drop && !(is_replaced && kind == StepKind::Grant) {
             warnings.push(SqlError::warning(format!("role \"{role}\" is not as at the server: {why}")));
         }
     }

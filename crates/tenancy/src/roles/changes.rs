@@ -47,11 +47,14 @@ struct KnownRole {
     id: Option<u64>,
     name: String,
     fields: RoleFields,
+    /// The server has dropped it, and objects here depend on it, as after a restore. Since 0.9.
+    #[serde(default)]
+    is_orphan: bool,
 }
 
 impl KnownRole {
     fn of(id: Option<u64>, held: &HeldRole) -> KnownRole {
-        KnownRole { id, name: held.name.clone(), fields: held.fields.clone() }
+        KnownRole { id, name: held.name.clone(), fields: held.fields.clone(), is_orphan: false }
     }
 }
 
@@ -118,6 +121,9 @@ impl Baseline {
             let is_renamed = known.is_some_and(|known| known.name != role.name);
             let mut fields = known.map(|known| differing(role, known)).unwrap_or_default();
             let is_changed = is_renamed || !fields.is_empty();
+            // Whoever alters an orphan wants it back, so it is a new role to the server.
+            let known =
+                known.filter(|known| !(known.is_orphan && is_changed && mentioned.contains(&role.name)));
             let inherited = known
                 .filter(|known| known.id.is_none() && role.name != held.admin)
                 .map(|known| known.name.clone());
@@ -143,6 +149,10 @@ impl Baseline {
             }));
         }
         changes
+    }
+
+    pub fn orphans(&self) -> BTreeSet<String> {
+        self.roles.values().filter(|known| known.is_orphan).map(|known| known.name.clone()).collect()
     }
 
     /// What brings a dropped role back, with its members.
@@ -250,7 +260,10 @@ impl Baseline {
                 })
             };
             if let Some(now) = role.oid.and_then(|oid| held.with_oid(oid)).or_else(made) {
-                self.roles.insert(now.oid, KnownRole::of(role.id, now));
+                self.roles.insert(
+                    now.oid,
+                    KnownRole { is_orphan: role.fields.is_none(), ..KnownRole::of(role.id, now) },
+                );
             }
         }
     }

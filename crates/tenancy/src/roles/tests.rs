@@ -128,3 +128,24 @@ fn a_role_cannot_fill_its_servers_room() {
 fn recorded_baseline() {
     quorate_recorded::records!("roles-table").json::<Baseline>("baseline").check();
 }
+
+#[test]
+fn a_dropped_role_that_had_to_stay_comes_back_when_it_is_altered() {
+    let (made, mut server) = (held(&[(2, "web", "login=true password=a")]), ServerRoles::default());
+    let mut live = first(&held(&[]));
+    sync(&mut live, &made, &mut server, &[]);
+    let mut restored = live.clone();
+    sync(&mut live, &held(&[]), &mut server, &["web"]);
+
+    let locked = held(&[(2, "web", "login=false")]);
+    restored.remember(&locked, &restored.wanted(&made, &server, &[]), server.version, &[], &BTreeSet::new());
+    assert_eq!(sync(&mut restored, &locked, &mut server, &["web"]), [r#"DROP ROLE "web""#]);
+    assert!(
+        sync(&mut restored, &held(&[(2, "web", "login=true password=b")]), &mut server, &["web"]).is_empty()
+    );
+    assert!(restored.orphans().is_empty());
+    assert!(
+        sync(&mut live, &held(&[]), &mut server, &[])
+            .contains(&r#"ALTER ROLE "web" PASSWORD 'b'"#.to_owned())
+    );
+}
