@@ -89,15 +89,17 @@ pub fn postgres(program: &str) -> anyhow::Result<PathBuf> {
 
 /// The programs of a major that `scripts/setup --majors` installs.
 pub fn postgres_major(major: u32) -> anyhow::Result<PathBuf> {
-    let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
-    let roots = [Some("/opt/quorate-postgres".into()), cache.map(|cache| cache.join("quorate/postgres"))];
+    let roots = [Some("/opt/quorate-postgres".into()), cache().map(|cache| cache.join("postgres"))];
     roots
         .into_iter()
         .flatten()
         .map(|root| root.join(format!("{major}/bin")))
         .find(|bin| bin.join("postgres").is_file())
         .with_context(|| format!("no PostgreSQL {major}: run scripts/setup --majors"))
+}
+
+pub fn minio() -> Option<PathBuf> {
+    Some(cache()?.join("minio/bin/minio")).filter(|program| program.is_file())
 }
 
 /// `/usr/lib/postgresql/*/bin`, newest first.

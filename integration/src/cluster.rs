@@ -51,6 +51,8 @@ pub struct ClusterOptions {
     pub limit: Option<Duration>,
     /// Lets the demo set up its archive.
     pub archive: bool,
+    /// Further variables for the daemons.
+    pub environment: Vec<(&'static str, String)>,
 }
 
 impl Default for ClusterOptions {
@@ -68,6 +70,7 @@ impl Default for ClusterOptions {
             pg_bin: None,
             limit: None,
             archive: false,
+            environment: Vec::new(),
         }
     }
 }
@@ -264,6 +267,7 @@ impl Cluster {
             command.env("FAILPOINTS", "");
         }
         command.envs(self.slow_flushes.iter().flat_map(SlowFlushes::environment));
+        command.envs(self.options.environment.iter().cloned());
         Ok(command)
     }
 

@@ -133,6 +133,9 @@ impl<D: Datagrams, M: RingMachine> Driver<D, M> {
     /// Does all that is due after a sleep.
     pub fn turn(&mut self, doubt: Option<NodeId>) {
         let now = self.check_clock();
+        if let Some(codec) = self.shared.next_codec.lock().take() {
+            self.codec = codec;
+        }
         self.follow_nodes(now);
         self.follow_releases(now);
         self.read();

@@ -142,6 +142,8 @@ pub enum PacketError {
 #[derive(Clone)]
 pub struct Codec {
     mac: Hmac<Sha256>,
+    /// Those of other keys that are accepted during a rotation.
+    others: Vec<Hmac<Sha256>>,
 }
 
 impl std::fmt::Debug for Codec {
@@ -155,7 +157,13 @@ impl Codec {
         // HMAC takes keys of any length; one of up to a block is padded with zeros to a block.
         let mut block = [0; 64];
         block[..key.len()].copy_from_slice(key);
-        Codec { mac: <Hmac<Sha256> as hmac::digest::KeyInit>::new(&block.into()) }
+        Codec { mac: <Hmac<Sha256> as hmac::digest::KeyInit>::new(&block.into()), others: Vec::new() }
+    }
+
+    /// Seals with the first key, and opens with all.
+    pub fn of_keys(keys: &[[u8; 32]]) -> Option<Self> {
+        let (first, others) = keys.split_first()?;
+        Some(Codec { others: others.iter().map(|key| Codec::new(key).mac).collect(), ..Codec::new(first) })
     }
 
     pub fn seal(&self, envelope: &Envelope, body: &Body) -> Result<Vec<u8>, PacketError> {
@@ -179,7 +187,10 @@ impl Codec {
             return Err(PacketError::Size(bytes.len()));
         }
         let (signed, tag) = bytes.split_at(bytes.len() - TAG);
-        self.mac.clone().chain_update(signed).verify_truncated_left(tag).map_err(|_| PacketError::Tag)?;
+        let fits = |mac: &Hmac<Sha256>| mac.clone().chain_update(signed).verify_truncated_left(tag).is_ok();
+        if !fits(&self.mac) && !self.others.iter().any(fits) {
+            return Err(PacketError::Tag);
+        }
         let (header, body) = signed.split_at(HEADER);
         if header[..4] != MAGIC {
             return Err(PacketError::Version);

@@ -5,6 +5,7 @@ use crate::driver::Driver;
 use crate::event::{RingEvent, RingMember};
 use crate::lease::LeaseAgent;
 use crate::machine::ThisMachine;
+use crate::packet::Codec;
 use crate::port_check::PortCheckNonce;
 use crate::shared::RingShared;
 use crate::udp::{self, Datagrams, Udp};
@@ -112,6 +113,11 @@ impl Ring {
     pub fn set_nodes(&self, nodes: BTreeMap<NodeId, Option<SocketAddr>>) {
         *self.shared.next_nodes.lock() = Some(nodes);
         self.renew_now();
+    }
+
+    /// Signs with the first of these cluster keys from now on, and accepts them all.
+    pub fn set_keys(&self, keys: &[[u8; 32]]) {
+        *self.shared.next_codec.lock() = Codec::of_keys(keys);
     }
 
     /// Says whether all nodes run release 0.6 or later. Until then, a large ring works like a small one.

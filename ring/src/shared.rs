@@ -1,5 +1,6 @@
 //! State shared by the ring's driver and its handles.
 
+use crate::packet::Codec;
 use crate::port_check::PortChecks;
 use crate::snapshot::Snapshot;
 use parking_lot::Mutex;
@@ -16,6 +17,8 @@ pub(crate) struct RingShared {
     pub renew: Notify,
     /// New nodes and addresses, which the driver takes at its next iteration.
     pub next_nodes: Mutex<Option<BTreeMap<NodeId, Option<SocketAddr>>>>,
+    /// Likewise, for new cluster keys.
+    pub next_codec: Mutex<Option<Codec>>,
     /// Whether all nodes understand relayed reports.
     pub all_relay: AtomicBool,
     pub port_checks: Mutex<PortChecks>,

@@ -109,7 +109,9 @@ impl Allowance {
 
     /// Charges the WAL from now on. `position` tells how far it has come.
     pub fn meter_log(&self, position: impl Fn() -> Option<u64> + Send + 'static) {
-        self.log_meter.lock().get_or_insert_with(|| LogMeter { charged: position(), position: Box::new(position) });
+        self.log_meter
+            .lock()
+            .get_or_insert_with(|| LogMeter { charged: position(), position: Box::new(position) });
     }
 
     pub fn stop_metering_log(&self) {

@@ -3,6 +3,7 @@
 use quorate_model::{OperatorRole, PartitionMap};
 use quorate_proxy::scram::ScramVerifier;
 use std::net::SocketAddr;
+use tokio_util::sync::CancellationToken;
 
 /// The login of the node's file. It is an admin, and works whatever the map says.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub struct AdminCaller {
     pub address: Option<SocketAddr>,
     /// Of an operator of the map, whose role is looked up for each statement.
     pub verifier: Option<ScramVerifier>,
+    /// Of the file's login: cancelled when it gets another password.
+    pub replaced: Option<CancellationToken>,
 }
 
 impl AdminLogin {
@@ -34,15 +37,21 @@ impl AdminLogin {
             || map.access.operators.get(name).and_then(|operator| ScramVerifier::parse(&operator.verifier.0));
         let verifier = (name != self.user).then(|| of_map().unwrap_or_else(mock));
         let expected = verifier.clone().unwrap_or_else(|| self.verifier.clone());
-        (AdminCaller { name: name.to_owned(), address, verifier }, expected)
+        (AdminCaller { name: name.to_owned(), address, verifier, replaced: None }, expected)
     }
 }
 
 impl AdminCaller {
+    /// An admin who needs no password.
+    pub fn trusted(name: String) -> AdminCaller {
+        AdminCaller { name, address: None, verifier: None, replaced: None }
+    }
+
     /// `None` once the operator was dropped or has another password.
     pub fn role(&self, map: &PartitionMap) -> Option<OperatorRole> {
         if self.verifier.is_none() {
-            return Some(OperatorRole::Admin);
+            return Some(OperatorRole::Admin)
+                .filter(|_| !self.replaced.as_ref().is_some_and(CancellationToken::is_cancelled));
         }
         let operator = map.access.operators.get(&self.name)?;
         (ScramVerifier::parse(&operator.verifier.0) == self.verifier).then_some(operator.role)

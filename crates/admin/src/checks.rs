@@ -14,6 +14,7 @@ const MAX_FLUSH_MS: u64 = 50;
 const MIN_SHARED_MEMORY: u64 = 256 << 20;
 /// The node fact with a digest of its cluster key.
 pub const KEY_FACT: &str = "cluster_key";
+pub const PASSWORD_FACT: &str = "admin_password";
 pub const BACKUPS_HINT: &str = "ALTER CLUSTER SET archive = '…' sets them up.";
 /// Findings of one check that are told.
 const MAX_FINDINGS: usize = 20;
@@ -87,10 +88,22 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         .evaluate("no known fault".to_owned(), found.unwell.clone());
     let backups = warning("backups", BACKUPS_HINT)
         .evaluate("every database has an archive".to_owned(), lack_of_backups(map).into_iter().collect());
-    let key = alike(
+    let key = alike(map, failed("key", "Run ROTATE CLUSTER KEY, which gives all nodes the same."), &|node| {
+        Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?))
+    });
+    let password = alike(
         map,
-        failed("key", "Copy one node's cluster.key to all, and restart those that had another."),
-        &|node| Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?)),
+        warning("password", "ALTER OPERATOR admin PASSWORD '…' gives all nodes the same."),
+        // The digest depends on the cluster key too.
+        &|node| {
+            Some(format!(
+                "admin password {}",
+                map.node_facts
+                    .get(&node)?
+                    .get(PASSWORD_FACT)
+                    .filter(|_| key.len() == 1 && key[0].hint.is_none())?
+            ))
+        },
     );
     [
         nodes,
@@ -100,6 +113,7 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         versions(map, found),
         access,
         key,
+        password,
         majority,
         databases,
         backups,

@@ -16,7 +16,14 @@ use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_reconfig_agent::instance::ParameterFault;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+
+/// It has no `Debug`, because of the password.
+pub enum Rotation {
+    ClusterKey,
+    Ca { only_prepares: bool },
+    AdminPassword(String),
+}
 
 #[async_trait::async_trait]
 pub trait AdminContext: Send + Sync + 'static {
@@ -48,6 +55,12 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn recover_map(&self, lost: BTreeSet<NodeId>) -> Result<(), MapError>;
     /// The nodes that answer and have the authority's key.
     async fn signers(&self) -> BTreeSet<NodeId>;
+    /// Gives all nodes a new secret, and tells of each step. Returns the certificate of a new CA.
+    async fn rotate(
+        &self,
+        what: Rotation,
+        notices: &mpsc::Sender<SqlError>,
+    ) -> Result<Option<String>, SqlError>;
     /// A new token with the addresses of some nodes. It is not valid until the map has it.
     fn generate_token(&self) -> JoinToken;
     fn ring(&self) -> Vec<RingRow>;

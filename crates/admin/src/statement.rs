@@ -45,6 +45,12 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
+    /// For a statement that runs as a part of this one. Its notices are dropped.
+    pub fn muted(&self) -> StatementContext {
+        let (context, user, file_user) = (self.context.clone(), self.user.clone(), self.file_user.clone());
+        StatementContext { context, user, role: self.role, file_user, notices: mpsc::channel(1).0 }
+    }
+
     /// The map after a read barrier. Without a leader, warns and returns the local map.
     pub async fn fresh_map(&self) -> Arc<PartitionMap> {
         self.catch_up_or_warn().await;
@@ -86,6 +92,12 @@ impl StatementContext {
             error.message += &self.shortfall().await;
         }
         error
+    }
+
+    pub fn backups(&self) -> Result<quorate_backup::Backups, SqlError> {
+        let starting =
+            || SqlError::unavailable("this node is starting").hint("Try again, or ask another node.");
+        self.context.backups().ok_or_else(starting)
     }
 
     /// The fleet as the nodes report it now.

@@ -2,13 +2,11 @@
 //!
 //! A change is a new object. Its name holds the database's name, which can thus be found without a key.
 
-use crate::archive::{Archive, plain};
+use crate::archive::{ABOUT, Archive, plain};
 use crate::codec;
 use crate::error::ArchiveResult;
 use crate::keys::Keyring;
 use sha2::{Digest, Sha256};
-
-const FOLDER: &str = "about";
 
 /// `<number>.<database>.<digest>.json.zst[.age]`
 pub struct AboutFile(String);
@@ -35,7 +33,7 @@ impl AboutFile {
 impl Archive {
     /// Oldest first.
     async fn about_files(&self) -> ArchiveResult<Vec<AboutFile>> {
-        let listed = self.store.list(&self.path(FOLDER)).await?;
+        let listed = self.store.list(&self.path(ABOUT)).await?;
         let mut files = Vec::from_iter(listed.into_iter().map(|file| AboutFile(file.path)));
         files.retain(|file| file.part(0).parse::<u32>().is_ok());
         files.sort_by(|a, b| a.0.cmp(&b.0));
@@ -43,7 +41,7 @@ impl Archive {
     }
 
     fn path_of(&self, file: &AboutFile) -> String {
-        self.path(&format!("{FOLDER}/{}", file.0))
+        self.path(&format!("{ABOUT}/{}", file.0))
     }
 
     pub async fn about_file(&self) -> ArchiveResult<Option<AboutFile>> {

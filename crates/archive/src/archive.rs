@@ -3,7 +3,7 @@
 use crate::branch::{Branch, BranchFacts};
 use crate::error::{ArchiveError, ArchiveResult};
 use crate::keys::Keyring;
-use crate::store::{ArchiveStore, DATABASES};
+use crate::store::{ArchiveStore, DATABASES, ListedFile};
 use chrono::TimeDelta;
 use quorate_model::DatabaseId;
 use sha2::{Digest, Sha256};
@@ -12,6 +12,8 @@ use uuid::Uuid;
 
 /// Apart from the data, so that a bucket's lock can leave it out.
 const KEYS: &str = "keys";
+/// The folder of the database's description.
+pub const ABOUT: &str = "about";
 const FOR_PEOPLE: [(&str, &str); 2] =
     [("README", include_str!("../bucket/README")), ("restore.sh", include_str!("../bucket/restore.sh"))];
 
@@ -64,7 +66,7 @@ impl Archive {
         Ok(found)
     }
 
-    pub(crate) fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         format!("{DATABASES}/{}/{name}", self.folder)
     }
 
@@ -156,8 +158,10 @@ impl Archive {
     /// Whether nothing was stored in the archive or in one branch for so long, by the store's own clock.
     pub async fn is_untouched_for(&self, branch: Option<&str>, time: TimeDelta) -> ArchiveResult<bool> {
         let now = self.store.time(DATABASES).await?;
-        let files = self.store.list(&self.path(branch.unwrap_or_default())).await?;
-        Ok(files.iter().all(|file| now - file.stored >= time))
+        // A description may be rewritten long after the end.
+        let is_young =
+            |file: ListedFile| (now - file.stored < time && !file.path.starts_with(ABOUT)).then_some(());
+        Ok(self.store.list_as(&self.path(branch.unwrap_or_default()), None, 1, is_young).await?.is_empty())
     }
 
     /// Its bases first, so that what an interruption leaves promises nothing.

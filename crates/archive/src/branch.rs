@@ -1,16 +1,17 @@
 //! One history of a database in a store. Reads and writes its objects by their [`ObjectName`].
 
-use crate::catalogue::{Catalogue, StoredObject};
+mod listing;
+
+use crate::catalogue::Catalogue;
 use crate::codec;
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::keys::Keyring;
 use crate::names::{Moment, ObjectName, segment_bytes};
-use crate::store::ArchiveStore;
-use crate::timelines::Timelines;
+use crate::store::{ArchiveStore, PutKind};
 use bytes::Bytes;
 use quorate_pg_files::wal::Segments;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::SemaphorePermit;
 use uuid::Uuid;
 
 const FACTS: &str = "facts";
@@ -99,19 +100,26 @@ impl Branch {
     }
 
     /// Only beside the branch's first file.
-    async fn create(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
+    async fn create(&self, name: &ObjectName, content: Bytes) -> ArchiveResult<bool> {
+        let kind = match name {
+            ObjectName::Segment(_) | ObjectName::Pack(_) => PutKind::Bulk,
+            ObjectName::Piece { .. } | ObjectName::Quiet { .. } | ObjectName::SegmentTime { .. } => {
+                PutKind::Unconfirmed
+            }
+            ObjectName::Base(_) | ObjectName::History(_) | ObjectName::Point { .. } => PutKind::Confirmed,
+        };
         let facts = format!("{}/{FACTS}", self.folder);
         let check = async || {
             self.store.lacking(&facts).await?.map_or(Ok(()), |_| Err(ArchiveError::Missing(facts.clone())))
         };
         check().await?;
-        let is_new = self.store.create(path, content).await?;
+        let is_new = self.store.create_as(kind, &self.path(name), content).await?;
         check().await.map(|()| is_new)
     }
 
     /// Stores a name that has no content.
     pub(crate) async fn mark(&self, name: &ObjectName) -> ArchiveResult<()> {
-        self.create(&self.path(name), Bytes::new()).await.map(drop)
+        self.create(name, Bytes::new()).await.map(drop)
     }
 
     /// Stores an object, and returns how many bytes that took. If another writer was first, the first `compared` bytes
@@ -126,7 +134,7 @@ impl Branch {
         let stored = Bytes::from(blocking(move || codec::encode(&path, &plain, keys.as_deref())).await?);
         let (object, bytes) = (self.path(name), stored.len() as u64);
         for _ in 0..2 {
-            if self.create(&object, stored.clone()).await? {
+            if self.create(name, stored.clone()).await? {
                 return Ok(bytes);
             }
             match self.get(name).await {
@@ -164,57 +172,7 @@ impl Branch {
         self.store.time(&self.folder).await
     }
 
-    pub async fn catalogue(&self) -> ArchiveResult<Catalogue> {
-        self.catalogue_of(self.list().await?).await
-    }
-
-    /// Lists twice, because one listing beside an archiver can miss both the newest pieces and what replaces them.
-    pub async fn catalogue_for_restore(&self) -> ArchiveResult<Catalogue> {
-        let both = self.list().await?.into_iter().chain(self.list().await?);
-        let by_name = BTreeMap::from_iter(both.map(|object| (object.name, object)));
-        self.catalogue_of(by_name.into_values().collect()).await
-    }
-
-    async fn list(&self) -> ArchiveResult<Vec<StoredObject>> {
-        let files = self.store.list(&self.folder).await?.into_iter().filter_map(|file| {
-            let stem = file.path.strip_suffix(self.ending());
-            let name = ObjectName::parse(stem.unwrap_or(&file.path), self.facts.segments)?;
-            (name.has_content() == stem.is_some()).then_some(StoredObject {
-                name,
-                bytes: file.bytes,
-                stored: file.stored,
-            })
-        });
-        Ok(files.collect())
-    }
-
-    async fn catalogue_of(&self, objects: Vec<StoredObject>) -> ArchiveResult<Catalogue> {
-        let mut histories = BTreeSet::from_iter(objects.iter().filter_map(|object| match object.name {
-            ObjectName::History(timeline) => Some(timeline),
-            _ => None,
-        }));
-        // A damaged one counts as missing, so that the log before it can still be restored.
-        let mut timelines = None;
-        while let (None, Some(timeline)) = (&timelines, histories.pop_last()) {
-            timelines = match self.get(&ObjectName::History(timeline)).await {
-                Ok(file) => Timelines::parse(timeline, &file),
-                Err(error) if error.is_loss() => None,
-                Err(ArchiveError::NoKey(_)) if self.opens_newest_log(&objects).await => None,
-                Err(error) => return Err(error),
-            };
-        }
-        let (segments, timelines) = (self.facts.segments, timelines.unwrap_or(Timelines::FIRST));
-        Ok(blocking(move || Catalogue::new(segments, timelines, objects)).await)
-    }
-
-    /// If so, the keys are the right ones.
-    async fn opens_newest_log(&self, objects: &[StoredObject]) -> bool {
-        let log = objects
-            .iter()
-            .filter(|object| matches!(object.name, ObjectName::Segment(_) | ObjectName::Piece { .. }));
-        match log.max_by_key(|object| object.stored) {
-            Some(newest) => self.get(&newest.name).await.is_ok(),
-            None => false,
-        }
+    pub(crate) async fn turn_to_upload(&self) -> Option<SemaphorePermit<'_>> {
+        self.store.segment_uploads.acquire().await.ok()
     }
 }

@@ -1,6 +1,8 @@
 //! What a branch holds, from the names of its objects: stretches of log, gaps, and the times that can be restored. Pure.
 
-use crate::names::{BaseId, Moment, NO_COMMIT, ObjectName, SegmentId, segment_end, segment_start};
+use crate::names::{
+    BaseId, Moment, NO_COMMIT, ObjectName, SegmentId, segment_bytes, segment_end, segment_start,
+};
 use crate::timelines::Timelines;
 use chrono::TimeDelta;
 use quorate_model::Lsn;
@@ -8,6 +10,9 @@ use quorate_pg_files::wal::Segments;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
+
+/// An archiver sends up to this many at once, and they arrive in any order.
+pub const SEGMENTS_IN_FLIGHT: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredObject {
@@ -61,8 +66,10 @@ pub struct Catalogue {
 
 impl Catalogue {
     pub fn new(segments: Segments, timelines: Timelines, mut objects: Vec<StoredObject>) -> Catalogue {
-        objects.sort_by_key(|object| object.name);
-        let (log, has_unknown_timeline) = cover(segments, &timelines, &objects);
+        objects.sort_unstable_by_key(|object| object.name);
+        objects.dedup_by_key(|object| object.name);
+        let (mut log, has_unknown_timeline) = cover(segments, &timelines, &objects);
+        let early = log.split_off(in_order(segments, &objects, &log));
         let stretches = log.chunk_by(|a, b| a.range.end == b.range.start);
         let runs = Vec::from_iter(stretches.map(|extents| run_of(segments, &timelines, &objects, extents)));
         let fork = timelines.ranges().last().map(|(_, range)| range.start);
@@ -74,8 +81,9 @@ impl Catalogue {
             }
             _ => None,
         });
-        let is_cut_short =
-            has_unknown_timeline || reached.chain(fork).max() > runs.last().map(|run| run.range.end);
+        let is_cut_short = has_unknown_timeline
+            || !early.is_empty()
+            || reached.chain(fork).max() > runs.last().map(|run| run.range.end);
         Catalogue { segments, timelines, objects, log, runs, is_cut_short }
     }
 
@@ -108,6 +116,24 @@ impl Catalogue {
         let from = &self.log[self.log.partition_point(|extent| extent.range.end <= range.start)..];
         &from[..from.partition_point(|extent| extent.range.start < range.end)]
     }
+}
+
+/// How many extents come before those that have overtaken a segment in flight. Such a hole is the log's end, and no gap.
+fn in_order(segments: Segments, objects: &[StoredObject], log: &[LogExtent]) -> usize {
+    let Some(end) = log.last().map(|last| last.range.end) else { return 0 };
+    let is_within = |lsn: Lsn| end.since(lsn) <= SEGMENTS_IN_FLIGHT as u64 * segment_bytes(segments);
+    // Pieces and marks are sent only after all log before them, and a later base would be of use.
+    let is_passed = |hole: Lsn| {
+        objects.iter().any(|object| match object.name {
+            ObjectName::Piece { from: lsn, .. } | ObjectName::Quiet { lsn, .. } => lsn > hole,
+            ObjectName::Base(base) => base.start > hole,
+            _ => false,
+        })
+    };
+    let last = (1..log.len()).rev().take_while(|at| is_within(log[at - 1].range.end));
+    last.filter(|at| log[at - 1].range.end < log[*at].range.start && !is_passed(log[at - 1].range.end))
+        .last()
+        .unwrap_or(log.len())
 }
 
 fn run_of(

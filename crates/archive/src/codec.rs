@@ -3,7 +3,7 @@
 use crate::error::{ArchiveError, ArchiveResult};
 use crate::keys::Keyring;
 
-/// Of the largest segment, and of the manifest of about a terabyte.
+/// Of the largest segment.
 pub const CONTENT_LIMIT_BYTES: usize = 1 << 30;
 const LEVEL: i32 = 1;
 

@@ -27,6 +27,14 @@ impl Keyring {
         Keyring::parse(&text.map_err(|error| ArchiveError::BadKey(error.to_string()))?)
     }
 
+    /// Oldest first.
+    pub fn derived_from_all<'a>(secrets: impl Iterator<Item = &'a [u8; 32]>) -> ArchiveResult<Keyring> {
+        let all = secrets.map(Keyring::derived_from).collect::<ArchiveResult<Vec<_>>>()?;
+        let keys =
+            Some(Vec::from_iter(all.into_iter().flat_map(|keys| keys.0))).filter(|keys| !keys.is_empty());
+        keys.map(Keyring).ok_or_else(|| ArchiveError::BadKey("there is no cluster key".to_owned()))
+    }
+
     /// New objects take a new key, and old ones stay readable. Save the result before it is used.
     pub fn rotated(&self) -> Keyring {
         Keyring(self.0.iter().cloned().chain([Identity::generate()]).collect())

@@ -89,14 +89,15 @@ fn propose(
     catalogue.objects.iter().filter(goes).map(|object| object.name).collect()
 }
 
-/// A plan changes only at the times that names hold, so those and their neighbours stand for every moment.
-fn promised(catalogue: &Catalogue, horizon: Moment) -> impl Iterator<Item = RestoreTarget> {
-    let named = catalogue.objects.iter().filter_map(|object| match object.name {
-        ObjectName::Base(base) => Some(base.finished),
-        ObjectName::Piece { latest, .. } | ObjectName::SegmentTime { latest, .. } => Some(latest),
-        ObjectName::Quiet { at, .. } => Some(at),
-        _ => None,
-    });
+/// Whether a time can be restored, and from which bases, changes only where a base or a run ends. So those times and their
+/// neighbours stand for every moment.
+fn promised(
+    catalogue: &Catalogue,
+    after: &Catalogue,
+    horizon: Moment,
+) -> impl Iterator<Item = RestoreTarget> {
+    let ends = catalogue.runs.iter().chain(&after.runs).map(|run| run.until);
+    let named = catalogue.bases().map(|(base, _)| base.finished).chain(ends);
     let around = named.flat_map(|time| [-1, 0, 1].map(|us| time + TimeDelta::microseconds(us)));
     let times = BTreeSet::from_iter(around.filter(|time| *time > horizon).chain([horizon]));
     // The end of the last run that has a base, which is not `Latest` behind a gap.
@@ -122,7 +123,7 @@ fn first_broken(
         }
     };
     let (was, is) = (restorable(before), restorable(&after));
-    promised(before, horizon).find(|target| was(target) && !is(target))
+    promised(before, &after, horizon).find(|target| was(target) && !is(target))
 }
 
 #[cfg(test)]

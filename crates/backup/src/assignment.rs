@@ -110,6 +110,10 @@ impl Assignments {
             self.gap_since_ms = now_ms;
         }
         let farther = if (new.timeline, new.end) >= (known.timeline, known.end) { new } else { known };
+        // A round that ends with a whole segment is one of a backlog, which another standby would only send again.
+        if new.end > known.end && new.end == new.keep_from {
+            self.handed_ms = now_ms;
+        }
         let mut mark = ArchiveMark {
             gap: new.gap.max(known.gap),
             until_ms: new.until_ms.max(known.until_ms),
@@ -152,8 +156,9 @@ impl Assignments {
     }
 
     pub fn wants_proof_of_time(&self, now_ms: u64) -> bool {
-        // Somewhat early, because an idle standby asks only that often.
-        self.wanted_ms > self.proved_ms || now_ms.abs_diff(self.proved_ms) > QUIET_EVERY_MS * 3 / 4
+        // Somewhat early, because an idle standby asks only that often. New log tells the time without another request.
+        let is_quiet = self.waiting.is_none() && now_ms.abs_diff(self.proved_ms) > QUIET_EVERY_MS * 3 / 4;
+        self.wanted_ms > self.proved_ms || self.proved_ms == 0 || is_quiet
     }
 
     /// `doing` is the asker's job, or the one that it offers to begin. Returns whether it is the database's only one.
@@ -239,6 +244,21 @@ mod tests {
             (roster.status(3_612_000).until_ms, roster.status(3_612_000).lag_ms),
             (Some(3_600_000), 0)
         );
+    }
+
+    #[test]
+    fn a_backlog_that_shrinks_keeps_its_standby_and_needs_no_proof_of_time() {
+        let mut roster = Assignments { proved_ms: 1, ..Assignments::default() };
+        assert!(roster.assign(A, |_| true, 1_000, 0));
+        roster.learn(mark(5, None), 0);
+        roster.observe(Lsn(999), 0);
+        for round in 1..30 {
+            roster.learn(mark(round * 10, None), round * 3_000);
+            assert!(!roster.assign(B, |_| true, 1_000, round * 3_000 + 2_999));
+        }
+        assert!(!roster.wants_proof_of_time(90_000));
+        roster.learn(mark(999, None), 90_000);
+        assert!(roster.wants_proof_of_time(90_000));
     }
 
     #[test]

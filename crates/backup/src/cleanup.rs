@@ -1,10 +1,11 @@
-//! The leader deletes the archives that were purged, and those whose time is over. It also gives ended archives the
-//! recovery keys that are set now.
+//! The leader deletes the archives that were purged, and those whose time is over. It also marks ended archives as such
+//! in their stores, and gives them the recovery keys that are set now.
 
 use crate::context::{BackupNode, StoreLane};
 use crate::metrics;
 use crate::opening::ArchiveLabel;
 use crate::summary::span;
+use quorate_archive::error::ArchiveResult;
 use quorate_clock::unix_ms;
 use quorate_model::BackupCommand;
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
@@ -21,7 +22,7 @@ const SETTLE_MS: u64 = 600_000;
 /// Runs until it is dropped.
 pub async fn run(node: Arc<BackupNode>) {
     let mut tried = BTreeMap::<(ArchiveId, bool), Instant>::new();
-    let mut rekeyed = BTreeMap::<ArchiveId, (ArchiveLabel, Option<Instant>)>::new();
+    let mut labelled = BTreeMap::<ArchiveId, (ArchiveLabel, Option<Instant>)>::new();
     loop {
         sleep(TICK).await;
         let (map, now_ms) = (node.map(), unix_ms());
@@ -29,19 +30,15 @@ pub async fn run(node: Arc<BackupNode>) {
             continue;
         }
         tried.retain(|_, at| at.elapsed() < AGAIN_AFTER);
-        rekeyed.retain(|id, (_, failed)| {
-            map.backups.get(*id).is_some() && failed.is_none_or(|at| at.elapsed() < AGAIN_AFTER)
+        labelled.retain(|id, (_, failed)| {
+            map.backups.get(*id).is_some_and(is_ended) && failed.is_none_or(|at| at.elapsed() < AGAIN_AFTER)
         });
-        for record in map
-            .backups
-            .all()
-            .filter(|record| matches!(record.life, ArchiveLife::Ended { .. }) && record.place.keys.is_some())
-        {
+        for record in map.backups.all().filter(|record| is_ended(record)) {
             let label = ArchiveLabel::of(&map, record);
-            if rekeyed.get(&record.id).is_none_or(|(known, _)| *known != label) {
-                let written = node.write_label(record, &label, StoreLane::Patient).await;
-                let failed = written.inspect_err(|error| tracing::warn!(folder = record.place.folder, %error, "an ended archive lacks the new recovery key"));
-                rekeyed.insert(record.id, (label, failed.err().map(|_| Instant::now())));
+            if labelled.get(&record.id).is_none_or(|(known, _)| *known != label) {
+                let written = label_ended(&node, record, &label).await;
+                let failed = written.inspect_err(|error| tracing::warn!(folder = record.place.folder, %error, "an ended archive lacks its mark or the new recovery key"));
+                labelled.insert(record.id, (label, failed.err().map(|_| Instant::now())));
             }
         }
         let is_due = |record: &&ArchiveRecord| match record.life {
@@ -60,6 +57,20 @@ pub async fn run(node: Arc<BackupNode>) {
                 tracing::warn!(folder = record.place.folder, error, "an archive is not deleted yet");
             }
         }
+    }
+}
+
+fn is_ended(record: &ArchiveRecord) -> bool {
+    matches!(record.life, ArchiveLife::Ended { .. })
+}
+
+async fn label_ended(node: &BackupNode, record: &ArchiveRecord, label: &ArchiveLabel) -> ArchiveResult<()> {
+    node.write_label(record, label, StoreLane::Patient).await?;
+    // After an undrop meanwhile, the mark may have overwritten the new description.
+    let map = node.map();
+    match map.backups.get(record.id).filter(|now| now.life == ArchiveLife::Written) {
+        Some(now) => node.write_label(now, &ArchiveLabel::of(&map, now), StoreLane::Patient).await,
+        None => Ok(()),
     }
 }
 

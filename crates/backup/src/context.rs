@@ -3,9 +3,10 @@
 use crate::assignment::Assignments;
 use parking_lot::Mutex;
 use quorate_archive::archive::Archive;
+use quorate_archive::base::LeftoverPacks;
 use quorate_archive::error::ArchiveResult;
 use quorate_archive::keys::Keyring;
-use quorate_archive::names::BaseId;
+use quorate_archive::prune::PackCache;
 use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveNote, ArchivePlace};
@@ -19,9 +20,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 /// Of the threads that take base backups and run proofs.
 const PATIENT_NICENESS: i32 = 10;
@@ -34,8 +34,8 @@ pub struct BackupParts {
     pub agent: Agent,
     pub disks: Arc<DiskMonitor>,
     pub replicas_dir: PathBuf,
-    /// The secret that all nodes share.
-    pub cluster_key: [u8; 32],
+    /// The secrets that all nodes share, the one in use first.
+    pub cluster_keys: watch::Receiver<Vec<[u8; 32]>>,
     /// Where stores look for credentials.
     pub environment: BTreeMap<String, String>,
 }
@@ -46,8 +46,8 @@ pub struct KeptReplica {
     pub roster: Mutex<Assignments>,
     /// Makes a standby ask its primary at once.
     pub wake: Notify,
-    /// Those of the base backup that the last survey checked. Its manifest may have a gigabyte.
-    pub packs: Mutex<Option<(BaseId, Vec<Uuid>)>>,
+    pub packs: PackCache,
+    pub leftovers: LeftoverPacks,
 }
 
 /// Which runtime's threads a store's connections run on.
@@ -59,14 +59,14 @@ pub enum StoreLane {
 
 pub struct BackupNode {
     pub parts: BackupParts,
-    pub cluster_keys: Keyring,
     pub replicas: Mutex<BTreeMap<ReplicaId, Arc<KeptReplica>>>,
     stores: Mutex<BTreeMap<(String, StoreLane), Weak<ArchiveStore>>>,
     /// For the log and for restores. Neither may delay the control plane.
     pub urgent: Handle,
     /// For what can wait for the databases' own work.
     pub patient: Handle,
-    /// One each, so that a proof delays no database's first base backup.
+    /// Turns of their own, so that a database with nothing to restore waits for no other's routine work.
+    pub first_base_turns: Arc<Semaphore>,
     pub base_turn: Arc<Semaphore>,
     pub proof_turn: Arc<Semaphore>,
     pub survey_turns: Arc<Semaphore>,
@@ -87,12 +87,12 @@ impl BackupNode {
     pub fn new(parts: BackupParts, stop: CancellationToken) -> io::Result<BackupNode> {
         let turns = |count| Arc::new(Semaphore::new(count));
         Ok(BackupNode {
-            cluster_keys: Keyring::derived_from(&parts.cluster_key).map_err(io::Error::other)?,
             parts,
             replicas: Mutex::default(),
             stores: Mutex::default(),
             urgent: runtime("archive", None)?,
             patient: runtime("backup", Some(PATIENT_NICENESS))?,
+            first_base_turns: turns(2),
             base_turn: turns(1),
             proof_turn: turns(1),
             survey_turns: turns(2),
@@ -120,8 +120,13 @@ impl BackupNode {
         Ok(store)
     }
 
+    /// They wrap for the cluster key that is in use, and open for every one that is accepted.
+    pub fn cluster_keys(&self) -> ArchiveResult<Keyring> {
+        Keyring::derived_from_all(self.parts.cluster_keys.borrow().iter().rev())
+    }
+
     pub fn keys_of(&self, place: &ArchivePlace) -> ArchiveResult<Option<Keyring>> {
-        place.keys.as_ref().map(|wrapped| self.cluster_keys.open(&place.folder, &wrapped.0)).transpose()
+        place.keys.as_ref().map(|wrapped| self.cluster_keys()?.open(&place.folder, &wrapped.0)).transpose()
     }
 
     pub fn archive_at(&self, place: &ArchivePlace, lane: StoreLane) -> ArchiveResult<Archive> {
@@ -144,7 +149,7 @@ impl BackupNode {
             .await
     }
 
-    fn event(&self, id: ArchiveId, kind: EventKind, reason: &str) -> Event {
+    pub fn event(&self, id: ArchiveId, kind: EventKind, reason: &str) -> Event {
         let map = self.map();
         let former = || map.backups.get(id).map(|record| format!("{}.{}", record.server, record.name));
         let target = map.databases.get(&id.database).map(|database| map.full_name(database));

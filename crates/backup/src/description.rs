@@ -1,13 +1,21 @@
 //! What an archive says of its database, beside the data. Later releases must read it, and add only optional fields.
 
-use quorate_model::backups::FormerServer;
+use quorate_archive::archive::{ABOUT, Archive};
+use quorate_archive::error::{ArchiveError, ArchiveResult};
+use quorate_archive::keys::Keyring;
 use quorate_model::backups::settings::ArchiveSetting;
+use quorate_model::backups::{FormerServer, REPLACED};
 use quorate_model::objective::FACT_PREFIX;
+use quorate_model::parameters::Parameters;
 use quorate_model::roles::ServerRoles;
+use quorate_model::settings::{Setting, TIER};
 use quorate_model::shared::CopyOnWrite;
 use quorate_model::tenants::{BY_TENANT, OPTION_PREFIX};
-use quorate_model::{Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, TlsRule};
+use quorate_model::{
+    Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, SettingOwner, TlsRule,
+};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// It has no `Debug`, because the server has the verifier of a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +29,62 @@ pub struct DatabaseDescription {
     pub options: DatabaseOptions,
     /// Those that belong to the data: its major, collations, extensions and locale.
     pub facts: Facts,
-    /// Its own objective and settings of backups. They mean something only in its cluster.
+    /// Its own objective and settings of backups. They mean something only with those of `inherited`.
     pub settings: Facts,
+    /// Since 0.9, like those below.
+    #[serde(default)]
+    pub inherited: Option<InheritedSettings>,
+    /// The folders of the archives of the database whose place it has taken.
+    #[serde(default)]
+    pub replaces: Vec<String>,
+    /// When the database was dropped, or stopped writing this archive.
+    #[serde(default)]
+    pub ended_ms: Option<u64>,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InheritedSettings {
+    /// Only in an archive with the cluster's own address and recovery keys. Others may be a tenant's to read.
+    pub cluster: Option<OwnSettings>,
+    /// With `cluster` all that are not built in, and else those in use.
+    pub tiers: BTreeMap<String, OwnSettings>,
+    pub server: OwnSettings,
+}
+
+/// What was set on the cluster, a tier or a server itself, as it is stored.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnSettings {
+    pub settings: Facts,
+    pub parameters: Parameters,
+}
+
+impl OwnSettings {
+    fn of(map: &PartitionMap, owner: SettingOwner<'_>) -> OwnSettings {
+        let own = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(owner, setting)?));
+        OwnSettings {
+            settings: owner.scope().settings().filter_map(own).collect(),
+            parameters: map.own_parameters(owner),
+        }
+    }
+}
+
+impl InheritedSettings {
+    fn of(map: &PartitionMap, server: &Server, database: &Database) -> InheritedSettings {
+        let (own, common) = (map.archive_policy(database), map.policy_over(None, None));
+        let is_common = (own.address, own.recovery_keys) == (common.address, common.recovery_keys);
+        let used = [SettingOwner::Server(server), SettingOwner::Database(database)]
+            .map(|owner| map.own_setting(owner, &TIER));
+        let tiers = map
+            .objectives
+            .tiers
+            .keys()
+            .filter(|name| is_common || used.iter().flatten().any(|used| used == *name));
+        InheritedSettings {
+            cluster: is_common.then(|| OwnSettings::of(map, SettingOwner::Cluster)),
+            tiers: tiers.map(|name| (name.clone(), OwnSettings::of(map, SettingOwner::Tier(name)))).collect(),
+            server: OwnSettings::of(map, SettingOwner::Server(server)),
+        }
+    }
 }
 
 fn cluster_of(map: &PartitionMap) -> String {
@@ -38,10 +100,12 @@ impl DatabaseDescription {
                 .collect()
         };
         let is_setting = |name: &str| ArchiveSetting::ALL.iter().any(|setting| setting.name() == name);
+        let (server, replaced) =
+            (map.servers.get(&database.server)?, map.database_value(database.id, &REPLACED));
         Some(DatabaseDescription {
             cluster: cluster_of(map),
             id: database.id,
-            server: map.servers.get(&database.server)?.clone(),
+            server: server.clone(),
             tls: map.access.tls.get(&database.server).copied(),
             roles: map.tenants.roles.get(&database.server).cloned().unwrap_or_default(),
             name: database.name.clone(),
@@ -50,7 +114,28 @@ impl DatabaseDescription {
                 name.starts_with("postgres.") || name.starts_with(OPTION_PREFIX) || name == BY_TENANT.0
             }),
             settings: facts_that(&|name| name.starts_with(FACT_PREFIX) || is_setting(name)),
+            inherited: Some(InheritedSettings::of(map, server, database)),
+            replaces: replaced
+                .into_iter()
+                .flat_map(|id| map.backups.of(id))
+                .map(|record| record.place.folder.clone())
+                .collect(),
+            ended_ms: None,
         })
+    }
+
+    pub async fn read(archive: &Archive, keys: Option<&Keyring>) -> ArchiveResult<DatabaseDescription> {
+        let object = archive.path(ABOUT);
+        let about = archive.about_file().await?.ok_or_else(|| ArchiveError::Missing(object.clone()))?;
+        // The parser's own words might quote the verifier.
+        serde_json::from_slice(&archive.read_about(&about, keys).await?)
+            .map_err(|_| ArchiveError::Damaged { object, why: "it is no description".to_owned() })
+    }
+
+    pub async fn write(&self, archive: &Archive, keys: Option<&Keyring>) -> ArchiveResult<()> {
+        let text =
+            serde_json::to_vec_pretty(self).map_err(|error| ArchiveError::Source(error.to_string()))?;
+        archive.describe(&self.name, &text, keys).await
     }
 
     pub fn former_server(&self) -> FormerServer {

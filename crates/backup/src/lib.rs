@@ -8,6 +8,7 @@
 //! Each replica of an archived database has a [`reconciler`]. The standbys ask the primary's node how far a quorum has the
 //! log and whose turn it is. That only saves work: two that do the same harm nothing, so it is kept in memory.
 
+mod adoption;
 mod assignment;
 mod cleanup;
 mod context;
@@ -17,6 +18,7 @@ mod metrics;
 mod opening;
 mod primary;
 mod reconciler;
+mod rekeying;
 mod requests;
 pub mod restore_plan;
 mod restoring;
@@ -28,9 +30,9 @@ mod summary;
 
 pub use assignment::ArchiveStatus;
 pub use context::BackupParts;
-pub use description::DatabaseDescription;
+pub use description::{DatabaseDescription, InheritedSettings, OwnSettings};
 pub use requests::Backups;
-pub use schedule::USUAL_REPLAY_RATE;
+pub use schedule::{USUAL_COPY_RATE, USUAL_REPLAY_RATE};
 pub use sources::{ArchiveSource, FoundRestore, SourceBranch, SourceError};
 pub use summary::{RestoreWindow, windows};
 

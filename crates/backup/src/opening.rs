@@ -6,7 +6,7 @@ use quorate_archive::archive::{Archive, branch_name, folder_of};
 use quorate_archive::branch::{Branch, BranchFacts};
 use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::keys::Keyring;
-use quorate_model::backups::{ArchivePlace, ArchiveRecord, WrappedKeys};
+use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, WrappedKeys};
 use quorate_model::{Database, Lsn, PartitionMap};
 use quorate_reconfig_agent::instance::{Instance, LogIdentity};
 use uuid::Uuid;
@@ -16,11 +16,12 @@ use uuid::Uuid;
 pub struct ArchiveLabel {
     description: Option<DatabaseDescription>,
     recovery_keys: Vec<String>,
-    pub address: String,
+    ended_ms: Option<u64>,
+    pub place: ArchivePlace,
 }
 
 impl ArchiveLabel {
-    /// The description of an ended archive stays as it was.
+    /// The description of an ended archive gains only the time of its end.
     pub fn of(map: &PartitionMap, record: &ArchiveRecord) -> ArchiveLabel {
         let is_written =
             map.backups.written(record.id.database).is_some_and(|written| written.id == record.id);
@@ -32,7 +33,11 @@ impl ArchiveLabel {
             None => map.policy_over(None, Some(record.server_id)).recovery_keys,
         };
         ArchiveLabel {
-            address: record.place.address.clone(),
+            place: record.place.clone(),
+            ended_ms: match record.life {
+                ArchiveLife::Ended { at_ms, .. } => Some(at_ms),
+                _ => None,
+            },
             description: database.and_then(|database| DatabaseDescription::of(map, database)),
             recovery_keys: keys.into_iter().flat_map(|keys| keys.split(',')).map(str::to_owned).collect(),
         }
@@ -64,7 +69,7 @@ impl BackupNode {
     }
 
     pub fn wrap(&self, keys: &Keyring) -> ArchiveResult<WrappedKeys> {
-        keys.wrap(&[self.cluster_keys.recipient()]).map(WrappedKeys)
+        keys.wrap(&[self.cluster_keys()?.recipient()]).map(WrappedKeys)
     }
 
     pub async fn write_label(
@@ -79,13 +84,20 @@ impl BackupNode {
         }
         if let Some(keys) = keys.as_ref().filter(|_| !label.recovery_keys.is_empty()) {
             archive
-                .save_keys(keys, &[&label.recovery_keys[..], &[self.cluster_keys.recipient()]].concat())
+                .save_keys(keys, &[&label.recovery_keys[..], &[self.cluster_keys()?.recipient()]].concat())
                 .await?;
         }
-        let Some(description) = &label.description else { return Ok(()) };
-        let text = serde_json::to_vec_pretty(description)
-            .map_err(|error| ArchiveError::Source(error.to_string()))?;
-        archive.describe(&description.name, &text, keys.as_ref()).await
+        match (&label.description, label.ended_ms) {
+            (Some(description), _) => description.write(&archive, keys.as_ref()).await,
+            (None, None) => Ok(()),
+            (None, ended_ms) => match DatabaseDescription::read(&archive, keys.as_ref()).await {
+                Ok(found) if found.ended_ms.is_none() => {
+                    DatabaseDescription { ended_ms, ..found }.write(&archive, keys.as_ref()).await
+                }
+                Err(error) if !error.is_loss() => Err(error),
+                _ => Ok(()),
+            },
+        }
     }
 
     /// Writes again whatever the store lacks of the label and of the branch's own files.

@@ -46,6 +46,7 @@ pub async fn supervise(node: Arc<BackupNode>) {
                     roster: Default::default(),
                     wake: Default::default(),
                     packs: Default::default(),
+                    leftovers: Default::default(),
                 });
                 replicas.insert(id, kept.clone());
                 tokio::spawn(node.stop.clone().run_until_cancelled_owned(keep(node.clone(), kept)));

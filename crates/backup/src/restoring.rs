@@ -176,7 +176,8 @@ impl CopyState {
         let store = Arc::new(self.node.new_store(&self.place.address)?.marked().with_patience(patience));
         let archive = Archive::new(self.store.get_or_init(|| store).clone(), self.place.folder.clone());
         let branch = archive.open(&self.branch, self.node.keys_of(&self.place)?).await?;
-        let catalogue = branch.catalogue_for_restore().await?;
+        let catalogue =
+            branch.catalogue_for(&self.end.map_or(RestoreTarget::Latest, RestoreTarget::Lsn)).await?;
         let end = self.end.or(catalogue.runs.last().map(|run| run.range.end)).unwrap_or_default();
         let found = plan(&catalogue, &RestoreTarget::Lsn(end));
         let found = found.map_err(|refusal| ArchiveError::Damaged {

@@ -6,6 +6,8 @@ use quorate_model::{Database, Lsn};
 
 /// Bytes of log a second, until a proof has measured the database's own.
 pub const USUAL_REPLAY_RATE: u64 = 32_000_000;
+/// Bytes a second for the files of a base backup, from a store and from node to node.
+pub const USUAL_COPY_RATE: u64 = 150_000_000;
 /// Retention can delete nothing that is newer than the last base.
 const BASE_AT_LEAST_EVERY_MS: u64 = 7 * 86_400_000;
 /// A database that is dropped at once, as by a test suite, is spared its proof.
@@ -21,11 +23,11 @@ pub fn is_asked_for(record: &ArchiveRecord, kind: RequestedJobKind) -> bool {
     record.requested(kind).asked > record.requested(kind).answered
 }
 
-/// `end` is how far the log is archived.
+/// `end` is how far the log is archived, and `size_bytes` the size of the data.
 pub fn is_due(
     kind: RequestedJobKind,
     (database, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
-    end: Lsn,
+    (end, size_bytes): (Lsn, u64),
     now_ms: u64,
 ) -> bool {
     let Some(base) = record.contents_of(database).and_then(|contents| contents.base) else {
@@ -35,9 +37,11 @@ pub fn is_due(
     let by_itself = match (kind, &record.proof, policy.proof_every_ms) {
         (RequestedJobKind::Base, proof, _) => {
             let rate = proof.as_ref().and_then(|proof| proof.replay_rate).unwrap_or(USUAL_REPLAY_RATE);
+            // A shorter replay than the base's own download would save a restore little, and keep a standby reading.
+            let replay_ms = policy.max_replay_ms.max(size_bytes / (USUAL_COPY_RATE / 1_000));
             is_base_damaged(record)
                 || record.base_errand.error.is_some()
-                || end.since(base.end) > rate.saturating_mul(policy.max_replay_ms) / 1_000
+                || end.since(base.end) > rate.saturating_mul(replay_ms) / 1_000
                 || has_passed(base.finished_ms, BASE_AT_LEAST_EVERY_MS.min(policy.keep_ms / 2))
         }
         (RequestedJobKind::Proof, _, None) => false,
@@ -84,7 +88,7 @@ mod tests {
         let due = |record: &ArchiveRecord, end: u64, now_ms| {
             let about = (database, record, &map.archive_policy(database));
             [RequestedJobKind::Base, RequestedJobKind::Proof]
-                .map(|kind| is_due(kind, about, Lsn(end), now_ms))
+                .map(|kind| is_due(kind, about, (Lsn(end), 0), now_ms))
         };
         let based = |finished_ms, data_loss| {
             let base = Some(BaseNote { finished_ms, end: Lsn(0) });
@@ -99,6 +103,11 @@ mod tests {
             [[false, false], [false, true]]
         );
         assert_eq!(due(&record, 300 * USUAL_REPLAY_RATE + 1, 0), [true, false]);
+        let of_terabyte = |end| {
+            let about = (database, &record, &map.archive_policy(database));
+            is_due(RequestedJobKind::Base, about, (Lsn(end), 1 << 40), 0)
+        };
+        assert_eq!([200 << 30, 240 << 30].map(of_terabyte), [false, true]);
         record.base_errand.error = Some("a bad page".into());
         assert_eq!(due(&record, 0, 0), [true, false]);
         record.base_errand.error = None;

@@ -6,6 +6,7 @@ use crate::jobs::{Jobs, SurveyReason};
 use crate::opening::ArchiveLabel;
 use crate::primary::is_settled;
 use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, QUICK};
+use crate::restore_plan::shown;
 use crate::{metrics, summary};
 use chrono::TimeDelta;
 use quorate_archive::archive::branch_name;
@@ -14,7 +15,7 @@ use quorate_archive::log::archiver::{Archiver, FlushedLog};
 use quorate_archive::names::moment;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveContents, ArchiveNote, ArchiveRecord};
-use quorate_model::{Database, Lsn, PartitionMap, Phase, Timeline};
+use quorate_model::{Command, Database, EventKind, Lsn, PartitionMap, Phase, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -27,6 +28,9 @@ const SOON: Duration = Duration::from_millis(100);
 const HANDOVER_LIMIT: Duration = Duration::from_secs(4);
 /// That of a dropped database stays anyway.
 const DROP_LIMIT: Duration = Duration::from_secs(60);
+
+/// Commits within this time after a drop were made before its nodes had seen it.
+const LATE_COMMIT_MS: u64 = 5_000;
 
 pub struct Shipper {
     node: Arc<BackupNode>,
@@ -54,13 +58,15 @@ struct BranchState {
     filling: Option<SurveyReason>,
     timeline: Option<Timeline>,
     has_failed: bool,
+    /// The last round has left log, which does not wait for the policy's interval.
+    has_backlog: bool,
     jobs: Jobs,
 }
 
 impl BranchState {
     fn new(key: BranchKey) -> BranchState {
         let (archiver, own_end, label, settled, sample, asked, tried_gap, jobs) = Default::default();
-        let [has_duty, must_recheck, has_failed] = [false; 3];
+        let [has_duty, must_recheck, has_failed, has_backlog] = [false; 4];
         BranchState {
             key,
             archiver,
@@ -75,6 +81,7 @@ impl BranchState {
             filling: None,
             timeline: None,
             has_failed,
+            has_backlog,
             jobs,
         }
     }
@@ -138,16 +145,22 @@ impl Shipper {
         state.enter(kept, database);
         let (policy, mark) = (map.archive_policy(database), kept.roster.lock().follow(key).mark);
         state.must_recheck |= state.jobs.collect().await;
-        let offer = mark
-            .and_then(|mark| state.jobs.offer(node, (database, record, &policy), mark.end, state.has_duty));
+        let offer = mark.and_then(|mark| {
+            state.jobs.offer(
+                node,
+                (database, record, &policy),
+                (mark.end, kept.instance.size_bytes()),
+                state.has_duty,
+            )
+        });
         let is_over = |ms| state.asked.is_none_or(|at| at.elapsed() + SOON > Duration::from_millis(ms));
-        let has_work =
-            mark.is_none_or(|mark| mark.end < flushed) && is_over(policy.rpo_ms) || state.sample.is_some();
-        let label = ArchiveLabel::of(map, record);
-        let is_relabelled = state.has_duty && state.label.as_ref() != Some(&label);
+        let has_work = mark.is_none_or(|mark| mark.end < flushed)
+            && (state.has_backlog || is_over(policy.rpo_ms))
+            || state.sample.is_some();
+        let is_relabelled = state.has_duty && state.label != Some(ArchiveLabel::of(map, record));
         let is_busy =
             offer.is_some() || state.jobs.has_news() || state.works_without_duty() || state.has_failed;
-        if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS)) {
+        if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS.max(policy.rpo_ms))) {
             return TICK;
         }
         let doing = state.jobs.doing().or(offer.as_ref().map(|offer| offer.name().to_owned()));
@@ -161,11 +174,11 @@ impl Shipper {
             state.must_recheck = true;
         }
         if !answer.has_duty && !state.works_without_duty() {
-            (state.sample, state.has_failed) = (None, false);
+            (state.sample, state.has_failed, state.has_backlog) = (None, false, false);
             return TICK;
         }
-        let is_caught_up = state.round_and_report(node, kept, record, timeline).await;
-        if is_caught_up == Some(false) || state.sample.is_some() { SOON } else { TICK }
+        state.has_backlog = state.round_and_report(node, kept, record, timeline).await == Some(false);
+        if state.has_backlog || state.sample.is_some() { SOON } else { TICK }
     }
 
     /// The replica is moved away or its database is dropped. Its data may be the only one with the end of the log.
@@ -178,6 +191,7 @@ impl Shipper {
             let _ = timeout(HANDOVER_LIMIT, self.hand_over(&map)).await;
             return;
         };
+        self.tell_of_late_commits(&map, dropped.at_ms).await;
         // After an undrop the replica needs a new reconciler at once, however long the store takes.
         let mut watch = self.node.parts.map.watch();
         let is_back = |map: &Arc<PartitionMap>| match map.tenants.dropped.get(&id) {
@@ -188,6 +202,21 @@ impl Shipper {
             _ = timeout(DROP_LIMIT, self.finish_dropped(&map, &dropped.record, dropped.at_ms)) => {}
             _ = async { watch.wait_for(is_back).await.is_ok() } => {}
         }
+    }
+
+    /// Replicas that were cut off together commit on until they learn of a drop or of a restore in place.
+    async fn tell_of_late_commits(&self, map: &PartitionMap, drop_ms: u64) -> Option<()> {
+        let state = self.state.as_ref()?;
+        let last = state.archiver.as_ref()?.last_commit();
+        let last = last.filter(|last| summary::unix_ms_of(*last) > drop_ms + LATE_COMMIT_MS)?;
+        let id = state.key.0.database;
+        let name = map.backups.get(state.key.0).map(|record| format!("{}.{}", record.server, record.name))?;
+        let reason = format!(
+            "the former data of {name} ({id}) was cut off and took commits until {}; UNDROP DATABASE … AS opens it",
+            shown(last)
+        );
+        let event = self.node.event(state.key.0, EventKind::Dropped, &reason);
+        timeout(QUICK, self.node.parts.map.propose(Command::Record(event))).await.ok()?.ok().map(drop)
     }
 
     async fn hand_over(&mut self, map: &PartitionMap) -> Option<()> {
@@ -315,7 +344,7 @@ impl BranchState {
     ) -> ArchiveResult<(ArchiveMark, bool)> {
         let (label, known) =
             (ArchiveLabel::of(&node.map(), record), kept.roster.lock().follow(self.key).mark);
-        if self.label.as_ref().is_some_and(|former| former.address != label.address) {
+        if self.label.as_ref().is_some_and(|former| former.place != label.place) {
             (self.archiver, self.own_end) = (None, None);
         }
         let archiver = match &mut self.archiver {

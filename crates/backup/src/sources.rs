@@ -14,6 +14,7 @@ use quorate_archive::planner::{PlanRefusal, RestorePlan, RestoreTarget, plan};
 use quorate_archive::restore::Restore;
 use quorate_model::Lsn;
 use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord};
+use std::fmt;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
@@ -21,6 +22,22 @@ pub enum SourceError {
     Archive(#[from] ArchiveError),
     #[error(transparent)]
     Refused(#[from] PlanRefusal),
+}
+
+/// An archive that is known only by its store.
+#[derive(Clone)]
+pub struct ForeignArchive {
+    pub address: String,
+    /// The id of the cluster that has written it.
+    pub cluster: Option<String>,
+    pub folder: Option<String>,
+    pub key: Option<Keyring>,
+}
+
+impl fmt::Debug for ForeignArchive {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
+    }
 }
 
 /// An archive that can be opened.
@@ -100,25 +117,29 @@ fn nearer(first: PlanRefusal, second: PlanRefusal) -> PlanRefusal {
 }
 
 impl Backups {
-    /// The archives in a store of one database, or of all, without the map. One whose keys neither this cluster's key
-    /// nor `key` opens is an error beside its folder.
+    /// The archives in a store of one database, of one server or of all, without the map. One whose keys neither this
+    /// cluster's key nor the given one opens is an error beside its folder.
     pub async fn discover(
         &self,
-        address: &str,
-        named: Option<(&str, &str)>,
-        key: Option<&Keyring>,
+        ForeignArchive { address, folder: wanted, key, .. }: &ForeignArchive,
+        server: Option<&str>,
+        database: Option<&str>,
     ) -> ArchiveResult<Vec<(String, ArchiveResult<ArchiveSource>)>> {
         let (node, mut found) = (&self.0, Vec::new());
-        let store = std::sync::Arc::new(node.new_store(address)?);
-        for folder in Archive::folders(&store, named.map(|(server, _)| server)).await? {
+        let (store, key) = (
+            std::sync::Arc::new(node.new_store(address)?),
+            key.clone().map_or_else(|| node.cluster_keys(), Ok)?,
+        );
+        let folders = Archive::folders(&store, server).await?.into_iter();
+        for folder in folders.filter(|folder| wanted.as_ref().is_none_or(|wanted| wanted == folder)) {
             let archive = Archive::new(store.clone(), folder.clone());
             let about =
-                archive.about_file().await?.filter(|about| named.is_none_or(|(_, name)| about.is_of(name)));
+                archive.about_file().await?.filter(|about| database.is_none_or(|name| about.is_of(name)));
             let Some(about) = about else { continue };
             let source = async {
                 let mut keys = None;
                 if about.is_encrypted() {
-                    let loaded = archive.load_keys(key.unwrap_or(&node.cluster_keys)).await?;
+                    let loaded = archive.load_keys(&key).await?;
                     keys = Some(node.wrap(&loaded.ok_or_else(|| ArchiveError::NoKey(folder.clone()))?)?);
                 }
                 let server = folder.split('/').next().unwrap_or_default().replace("-2D", "-");
@@ -132,21 +153,30 @@ impl Backups {
     }
 
     pub async fn description(&self, source: &ArchiveSource) -> ArchiveResult<DatabaseDescription> {
-        let (archive, object) =
-            (self.0.archive_at(&source.place, StoreLane::Urgent)?, format!("{}/about", source.place.folder));
-        let about = archive.about_file().await?.ok_or_else(|| ArchiveError::Missing(object.clone()))?;
-        let text = archive.read_about(&about, self.0.keys_of(&source.place)?.as_ref()).await?;
-        // The parser's own words might quote the verifier.
-        serde_json::from_slice(&text)
-            .map_err(|_| ArchiveError::Damaged { object, why: "it is no description".to_owned() })
+        let archive = self.0.archive_at(&source.place, StoreLane::Urgent)?;
+        DatabaseDescription::read(&archive, self.0.keys_of(&source.place)?.as_ref()).await
     }
 
     /// Newest first.
     pub async fn branches(&self, source: &ArchiveSource) -> ArchiveResult<Vec<SourceBranch>> {
+        self.branches_for(source, None).await
+    }
+
+    /// With a target, they may lack what a restore to it cannot need.
+    pub(crate) async fn branches_for(
+        &self,
+        source: &ArchiveSource,
+        target: Option<&RestoreTarget>,
+    ) -> ArchiveResult<Vec<SourceBranch>> {
         let (archive, mut all) = (self.0.archive_at(&source.place, StoreLane::Urgent)?, Vec::new());
-        for name in archive.branches().await?.into_iter().rev() {
+        let most = if target == Some(&RestoreTarget::Latest) { 1 } else { usize::MAX };
+        for name in archive.branches().await?.into_iter().rev().take(most) {
             let branch = archive.open(&name, self.0.keys_of(&source.place)?).await?;
-            all.push(SourceBranch { catalogue: branch.catalogue_for_restore().await?, name, branch });
+            let catalogue = match target {
+                Some(target) => branch.catalogue_for(target).await?,
+                None => branch.catalogue_for_restore().await?,
+            };
+            all.push(SourceBranch { catalogue, name, branch });
         }
         Ok(all)
     }
@@ -159,11 +189,7 @@ impl Backups {
     ) -> Result<FoundRestore, SourceError> {
         let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
         for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {
-            for (index, found) in self.branches(source).await?.into_iter().enumerate().take(if is_latest {
-                1
-            } else {
-                usize::MAX
-            }) {
+            for (index, found) in self.branches_for(source, Some(target)).await?.into_iter().enumerate() {
                 let is_after_last_commit = |time: &Moment| found.until().is_some_and(|until| until < *time);
                 let planned = match target {
                     RestoreTarget::Time(time)

@@ -540,15 +540,24 @@ impl Config {
         Ok(password.to_owned())
     }
 
-    /// The ring's key.
+    /// The cluster key that is in use.
     pub fn cluster_key(&self) -> anyhow::Result<[u8; 32]> {
+        Ok(self.cluster_keys()?[0])
+    }
+
+    /// The one in use, and during a rotation the others that are accepted, each on a line.
+    pub fn cluster_keys(&self) -> anyhow::Result<Vec<[u8; 32]>> {
         let path = &self.cluster_key_file;
         let text = read_text(path).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
-        let mut key = [0; 32];
-        hex::decode_to_slice(text.trim(), &mut key)
-            .map_err(|_| anyhow::anyhow!("{}: must hold 64 hexadecimal digits", path.display()))?;
-        Ok(key)
+        let keys = text.split_whitespace().map(|digits| hex::decode(digits).ok()?.try_into().ok());
+        let keys = keys.collect::<Option<Vec<_>>>().filter(|keys| !keys.is_empty());
+        keys.with_context(|| format!("{}: must hold 64 hexadecimal digits", path.display()))
     }
+}
+
+/// What [`Config::cluster_keys`] reads.
+pub fn cluster_keys_text(keys: &[[u8; 32]]) -> String {
+    Vec::from_iter(keys.iter().map(hex)).join("\n")
 }
 
 /// Without the byte order mark that some editors write.

@@ -38,8 +38,10 @@ features! {
     /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
     FailoverSettings: 0, 9, replayed: false;
     /// Scrubs, the repair of damaged replicas, the guard against wraparound, databases that begin with two replicas,
-    /// and archives that outlast a change of credentials.
+    /// and archives that outlast a change of credentials or their cluster.
     Repair: 0, 9, replayed: false;
+    /// New secrets for all nodes.
+    Rotation: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

@@ -14,6 +14,7 @@ pub mod metrics;
 pub mod pid_file;
 mod recent_log;
 pub mod restart;
+pub mod rotation;
 mod service_manager;
 pub mod telemetry;
 pub mod volumes;

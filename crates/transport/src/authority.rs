@@ -1,13 +1,17 @@
 //! The cluster's certificate authority, which signs one certificate for each node.
 
-use crate::certificate::{CertificateFacts, may_name_a_node, node_name};
+use crate::certificate::{CertificateFacts, fingerprint, may_name_a_node, node_name};
 use crate::files::{self, Secrecy};
 use crate::identity::{CA_FILE, CERTIFICATE_FILE, IdentityError, KEY_FILE, certificates};
+use parking_lot::Mutex;
 use quorate_model::NodeId;
+use quorate_model::roster::Fingerprint;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SubjectPublicKeyInfo,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -18,6 +22,8 @@ use std::time::{Duration, SystemTime};
 pub type Result<T> = std::result::Result<T, IdentityError>;
 
 pub const CA_KEY_FILE: &str = "ca.key";
+/// Becomes the node's certificate once its key is in place.
+const NEXT_CERTIFICATE_FILE: &str = "node.pem.next";
 /// A new certificate is valid on machines whose clocks are behind by this much.
 const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 pub const LONGEST_LIFETIME_S: u64 = 100 * 365 * 24 * 3600;
@@ -45,16 +51,41 @@ impl Authority {
         if let Some(path) = [CA_KEY_FILE, CA_FILE].map(|file| dir.join(file)).iter().find(|p| p.exists()) {
             return Err(IdentityError::file(path, ErrorKind::AlreadyExists.into()));
         }
+        let new = Authority::generate("quorate cluster")?;
+        // The key is written first: a certificate without it could never sign.
+        write(dir, CA_KEY_FILE, &new.key_pem(), Secrecy::Secret)?;
+        write(dir, CA_FILE, &new.pem, Secrecy::Public)?;
+        Ok(new)
+    }
+
+    /// Clients tell two authorities in one file apart by their names.
+    pub fn generate(name: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(Vec::new())?;
-        params.distinguished_name.push(DnType::CommonName, "quorate cluster");
+        params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pem = params.self_signed(&key)?.pem();
-        // The key is written first: a certificate without it could never sign.
-        write(dir, CA_KEY_FILE, &key.serialize_pem(), Secrecy::Secret)?;
-        write(dir, CA_FILE, &pem, Secrecy::Public)?;
         Ok(Authority { issuer: Issuer::new(params, key), pem })
+    }
+
+    pub fn from_pem(certificate: &str, key: &str) -> Result<Self> {
+        let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
+        Ok(Authority { issuer, pem: certificate.to_owned() })
+    }
+
+    /// Of a loaded one, all of `ca.pem`.
+    pub fn certificate_pem(&self) -> &str {
+        &self.pem
+    }
+
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// As [`crate::Identity::authority`] tells it.
+    pub fn fingerprint(&self) -> Fingerprint {
+        fingerprint(&self.issuer.key().subject_public_key_info())
     }
 
     /// Loads the authority that `create` made in `dir`.
@@ -140,6 +171,36 @@ impl NodeKey {
     }
 }
 
+pub fn is_for(certificate: &str, key: &NodeKey) -> bool {
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes());
+    der.ok()
+        .and_then(|der| CertificateFacts::of(&der))
+        .is_some_and(|facts| facts.public_key == key.public_key())
+}
+
+/// Replaces the node's certificate, and with `key` its key too. A certificate for another key than the node's is dropped.
+pub fn replace_certificate(dir: &Path, certificate: &str, key: Option<&NodeKey>) -> Result<()> {
+    // A renewal may run beside a rotation.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    write(dir, NEXT_CERTIFICATE_FILE, certificate, Secrecy::Public)?;
+    key.map_or(Ok(()), |key| key.store(dir))?;
+    finish_replacement(dir)
+}
+
+/// Also for the start after a crash between the two files of [`replace_certificate`].
+pub fn finish_replacement(dir: &Path) -> Result<()> {
+    let next = dir.join(NEXT_CERTIFICATE_FILE);
+    if !next.exists() {
+        return Ok(());
+    }
+    let done = match is_for(&read(&next)?, &NodeKey::load_or_generate(dir)?) {
+        true => files::rename(&next, &dir.join(CERTIFICATE_FILE)),
+        false => files::remove(&next),
+    };
+    done.map_err(|error| IdentityError::file(&next, error))
+}
+
 fn node_params(node: NodeId, hosts: &[String]) -> Result<CertificateParams> {
     let others = hosts.iter().filter(|host| !may_name_a_node(host)).cloned();
     let mut params = CertificateParams::new([node_name(node)].into_iter().chain(others).collect::<Vec<_>>())?;
@@ -161,4 +222,37 @@ pub fn write(dir: &Path, file: &str, content: &str, secrecy: Secrecy) -> Result<
 
 fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| IdentityError::file(path, e))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Identity;
+
+    #[test]
+    fn a_crash_between_the_key_and_its_certificate_leaves_a_pair() {
+        let (home, node) = (tempfile::tempdir().unwrap(), NodeId(1));
+        let (dir, authority) = (home.path(), Authority::create(home.path()).unwrap());
+        for has_stored_key in [false, true] {
+            authority.issue(node, dir).unwrap();
+            let key = NodeKey::generate().unwrap();
+            let request =
+                SigningRequest { node, public_key: key.public_key(), hosts: Vec::new(), lifetime_s: 9 };
+            write(
+                dir,
+                NEXT_CERTIFICATE_FILE,
+                &authority.sign(&request, SystemTime::now()).unwrap(),
+                Secrecy::Public,
+            )
+            .unwrap();
+            if has_stored_key {
+                key.store(dir).unwrap();
+            }
+            finish_replacement(dir).unwrap();
+            assert_eq!(
+                Identity::load(node, dir).unwrap().certificate().public_key == key.public_key(),
+                has_stored_key
+            );
+        }
+    }
 }

@@ -3,11 +3,13 @@
 
 mod churn;
 mod disasters;
+mod lost_cluster;
 mod mishaps;
 mod peers;
 mod restores;
 #[path = "../../../crates/archive/tests/postgres/s3.rs"]
 mod s3;
+mod third_party;
 
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{AdminRow, DatabaseView};

@@ -48,6 +48,7 @@ mod replay_lag;
 mod restored_volume;
 mod resume;
 mod rewind;
+mod rotation;
 mod savepoints;
 mod second_daemon;
 mod session_state;

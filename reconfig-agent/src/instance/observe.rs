@@ -96,6 +96,11 @@ impl Instance {
         Ok(PrimaryFigures { commit_wait_s: row.maybe(0)?, transaction_id_age: row.get(1)? })
     }
 
+    /// As last measured.
+    pub fn size_bytes(&self) -> u64 {
+        self.inner.size.0.lock().bytes
+    }
+
     /// The whole lines in the last bytes of PostgreSQL's log. Blocking.
     pub fn end_of_log(&self, bytes: u64) -> String {
         without_statements(&super::process::end_of_log(&self.inner.paths.log, 0, bytes).unwrap_or_default())

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Sessions at a time: of the map's operators, of the file's login, and of the socket, each by themselves.
@@ -32,7 +32,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct AdminServer {
     context: Arc<dyn AdminContext>,
-    login: AdminLogin,
+    /// With what ends its sessions.
+    login: watch::Sender<(AdminLogin, CancellationToken)>,
     sessions: AdminSessions,
     port: Door,
     /// Has its own places, so that a full port does not lock the machine's operator out.
@@ -49,13 +50,18 @@ impl AdminServer {
         Arc::new(AdminServer {
             sessions: AdminSessions::new(Executor::new(context.clone(), login.user.clone())),
             context,
-            login,
+            login: watch::Sender::new((login, CancellationToken::new())),
             port: Door::new("admin", DoorRules { login_limit, ..rules }, MAX_LOGINS),
             socket: Door::new("admin", DoorRules { login_limit, ..DoorRules::default() }, MAX_LOGINS),
             operators,
             of_file,
             of_socket,
         })
+    }
+
+    /// The former login's sessions end at their next statement.
+    pub fn set_login(&self, login: AdminLogin) {
+        self.login.send_replace((login, CancellationToken::new())).1.cancel();
     }
 
     /// Serves until `stop`, which also closes all connections.
@@ -123,9 +129,7 @@ impl AdminServer {
             return Err(error.hint(hint).into());
         }
         let (caller, places) = match uid {
-            Some(uid) => {
-                (AdminCaller { name: format!("uid {uid}"), address: None, verifier: None }, &self.of_socket)
-            }
+            Some(uid) => (AdminCaller::trusted(format!("uid {uid}")), &self.of_socket),
             None => {
                 let (map, of_node) = (self.context.map(), self.port.rules.tls_rule);
                 // A node that has not read the map yet does not know the cluster's rule.
@@ -135,7 +139,8 @@ impl AdminServer {
                     map.tls_rule(of_node, None)
                 };
                 visitor.check_tls(rule)?;
-                let (caller, verifier) = self.login.identify(&map, &startup.user, visitor.address);
+                let (login, replaced) = self.login.borrow().clone();
+                let (caller, verifier) = login.identify(&map, &startup.user, visitor.address);
                 self.port
                     .check_password(
                         stream,
@@ -144,7 +149,7 @@ impl AdminServer {
                     )
                     .await?;
                 let places = if caller.verifier.is_some() { &self.operators } else { &self.of_file };
-                (caller, places)
+                (AdminCaller { replaced: Some(replaced), ..caller }, places)
             }
         };
         let full = |_| {

@@ -2,7 +2,7 @@
 
 use super::passwords::{Password, SetServerPassword};
 use super::refresh_collation::RefreshCollation;
-use super::{StatementSpec, backups, objective};
+use super::{StatementSpec, archive_settings, objective};
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
@@ -77,7 +77,7 @@ pub const DATABASE: StatementSpec = StatementSpec {
     },
 };
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum OwnerName {
     Cluster,
     Tier(String),
@@ -158,12 +158,12 @@ pub fn stored(changes: &SettingChanges, parameters: &ParameterChanges) -> Facts 
 }
 
 #[derive(Debug)]
-struct AlterSettings {
-    owner: OwnerName,
-    changes: SettingChanges,
-    parameters: ParameterChanges,
+pub struct AlterSettings {
+    pub owner: OwnerName,
+    pub changes: SettingChanges,
+    pub parameters: ParameterChanges,
     /// `RESET ALL`
-    is_all: bool,
+    pub is_all: bool,
 }
 
 #[async_trait::async_trait]
@@ -175,7 +175,7 @@ impl AdminStatement for AlterSettings {
         super::parameters::check(session, &before, owner.scope(), parameters, &before.own_parameters(owner))
             .await?;
         check_features(&before, owner.scope(), changes)?;
-        backups::settings::check_changes(session, &before, changes).await?;
+        archive_settings::check_changes(session, &before, changes).await?;
         let command = match parameters.is_empty() {
             true => before.change_settings(owner, changes, session.context.now_ms()),
             false => before.change_stored(owner, stored(changes, parameters)),
@@ -214,8 +214,8 @@ impl AdminStatement for AlterSettings {
             objective::tell_consequences(session, &before, &after, changes).await;
         }
         if has(SettingGroup::Backups) {
-            let [before, after] = [&before, &after].map(|map| backups::settings::policy(map, owner));
-            backups::settings::tell_consequences(session, &before, &after).await;
+            let [before, after] = [&before, &after].map(|map| archive_settings::policy(map, owner));
+            archive_settings::tell_consequences(session, &before, &after).await;
         }
         for (setting, value) in changes {
             let notice = match () {

@@ -1,6 +1,5 @@
 //! `SHOW ARCHIVE`, and the checks and notices of a change of its settings.
 
-use super::source;
 use crate::language::setting::{SettingChanges, shown};
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
@@ -40,7 +39,7 @@ pub async fn check_changes(
 ) -> Result<(), SqlError> {
     match &changes[..] {
         [(setting, Some(address))] if **setting == ARCHIVE && address != NONE => {
-            check_store(session, map, &source::backups(session)?, address).await
+            check_store(session, map, &session.backups()?, address).await
         }
         _ => Ok(()),
     }

@@ -4,6 +4,7 @@
 mod report;
 
 mod alter;
+mod archive_settings;
 mod backups;
 mod cancel_operation;
 mod check_cluster;
@@ -32,6 +33,7 @@ mod reconnect;
 mod recover_cluster;
 mod refresh_collation;
 mod remove_node;
+mod rotate;
 mod select;
 mod sessions;
 mod set_aside;
@@ -117,7 +119,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     dropped::SHOW,
     backups::SHOW_BACKUPS,
     backups::SHOW_POINTS,
-    backups::settings::SHOW,
+    archive_settings::SHOW,
     show_replicas::SPEC,
     show_balance::SPEC,
     rebalance::SHOW,
@@ -150,6 +152,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     backups::EXPLAIN,
     backups::RESTORE,
     backups::RESTORE_DROPPED,
+    backups::RESTORE_SERVER,
+    backups::RESTORE_CLUSTER,
+    backups::ADOPT,
     backups::UNDO,
     alter::DATABASE,
     alter::CLUSTER,
@@ -183,6 +188,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     operators::ALTER,
     operators::DROP,
     operators::SHOW,
+    rotate::CLUSTER_KEY,
+    rotate::CA,
     tokens::CREATE,
     tokens::SHOW,
     tokens::DROP,

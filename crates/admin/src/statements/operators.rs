@@ -2,12 +2,13 @@
 
 use super::StatementSpec;
 use super::passwords::Password;
+use crate::context::Rotation;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Operator;
-use quorate_model::{AccessCommand, Command, OperatorRole, SqlError};
+use quorate_model::{AccessCommand, Command, Feature, OperatorRole, SqlError};
 use std::sync::Arc;
 
 const NAME: &str = "the name of an operator";
@@ -32,7 +33,7 @@ pub const ALTER: StatementSpec = StatementSpec {
     permission: Permission::ADMIN,
     syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p']",
     help: "changes an operator at once, and a new password ends their sessions at the next statement. Everybody may \
-        change their own password",
+        change their own password. That of the built-in admin is written to every node's file",
     example: "ALTER OPERATOR maria ROLE admin",
     parse: |cursor| {
         let name = cursor.name(NAME)?;
@@ -80,8 +81,13 @@ impl AdminStatement for OperatorChange {
         let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
         let map = session.current_map().await?;
         if *name == session.file_user && !map.access.operators.contains_key(name) {
-            return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
-                .hint("Its password is in admin.password_file, which is read at the start."));
+            let Self::Alter(_, None, Some(password)) = self else {
+                return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
+                    .hint("Only its password can be changed."));
+            };
+            map.require(Some(Feature::Rotation), "this statement")?;
+            session.context.rotate(Rotation::AdminPassword(password.for_file()?), &session.notices).await?;
+            return Ok(StatementResult::Done("ALTER OPERATOR"));
         }
         let name = name.clone();
         let (tag, command) = match self {

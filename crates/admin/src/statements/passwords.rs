@@ -33,6 +33,14 @@ impl Password {
         Ok(Password(password))
     }
 
+    /// Refuses one that would be read back as another.
+    pub fn for_file(&self) -> Result<String, SqlError> {
+        let is_plain = !self.0.contains(['\r', '\n', '\u{feff}']);
+        is_plain
+            .then(|| self.0.clone())
+            .ok_or_else(|| SqlError::invalid_value("this password must be a single line"))
+    }
+
     pub fn verifier(&self, session: &StatementContext) -> Verifier {
         Verifier(session.context.scram_verifier(&self.0))
     }

@@ -24,8 +24,8 @@ const COLUMNS: &[Column] = &[
 ];
 
 #[derive(Debug)]
-struct WaitOperation {
-    id: OperationId,
+pub struct WaitOperation {
+    pub id: OperationId,
 }
 
 #[async_trait::async_trait]

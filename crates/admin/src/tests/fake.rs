@@ -214,6 +214,14 @@ impl AdminContext for FakeCluster {
         [NodeId(1)].into()
     }
 
+    async fn rotate(
+        &self,
+        _: crate::context::Rotation,
+        _: &tokio::sync::mpsc::Sender<SqlError>,
+    ) -> Result<Option<String>, SqlError> {
+        Err(SqlError::wrong_state("these nodes have no secrets"))
+    }
+
     fn generate_token(&self) -> JoinToken {
         JoinToken::generate(vec![SocketAddr::from(([127, 0, 0, 1], 6632)).into()], [7; 32])
     }

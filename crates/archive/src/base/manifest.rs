@@ -16,10 +16,19 @@ use uuid::Uuid;
 
 /// With 1 % of the pages changed at random, 15 % of these are.
 pub const BLOCK_BYTES: usize = 128 << 10;
+/// About 200 MB of manifest.
+const MAX_BLOCKS: u64 = 1 << 21;
+const LARGEST_BLOCK_BYTES: u64 = 16 << 20;
 /// Blocks begin at multiples of it, so that any `dd` can copy them.
 pub const PACK_UNIT_BYTES: usize = 8192;
 
 pub type BlockHash = [u8; 32];
+
+/// A large database has larger blocks, so that its manifest stays small.
+pub(super) fn block_bytes(database_bytes: u64) -> usize {
+    database_bytes.div_ceil(MAX_BLOCKS).next_power_of_two().clamp(BLOCK_BYTES as u64, LARGEST_BLOCK_BYTES)
+        as usize
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockUse {
@@ -125,6 +134,19 @@ mod tests {
             )]
             .into(),
         }
+    }
+
+    #[test]
+    fn the_manifest_of_many_terabytes_is_within_the_limit_of_an_object() {
+        let line = format!(
+            "block 16777216 16777216 1073741824 {} base/16384/4294967295.999\n",
+            hex::encode([0; 32])
+        );
+        for bytes in (20..46).flat_map(|bits| [1u64 << bits, (1 << bits) + 1]) {
+            let text = bytes.div_ceil(block_bytes(bytes) as u64) as usize * line.len();
+            assert!(text < crate::codec::CONTENT_LIMIT_BYTES / 3, "{bytes}");
+        }
+        assert_eq!([0, 256 << 30, 1 << 40].map(block_bytes), [128 << 10, 128 << 10, 512 << 10]);
     }
 
     #[test]

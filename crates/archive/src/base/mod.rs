@@ -13,14 +13,17 @@ use bytes::Bytes;
 use chrono::TimeDelta;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use manifest::BaseManifest;
+use manifest::{BaseManifest, PackUse};
 use packer::{FullPack, Packer};
+use parking_lot::Mutex;
 use quorate_model::{Lsn, Timeline};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_postgres::Client;
+use uuid::Uuid;
 
 /// Half of retention's usual grace.
 pub const BACKUP_LIMIT: Duration = Duration::from_secs(24 * 3600);
@@ -29,6 +32,10 @@ const UPLOADS_AT_ONCE: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// An older pack is not shared, so that a bucket's lifecycle rule can be set to spare every pack in use.
 const MAX_SHARED_AGE: TimeDelta = TimeDelta::days(28);
+
+/// The packs of attempts that have failed, for the next attempt to share.
+#[derive(Clone, Default)]
+pub struct LeftoverPacks(Arc<Mutex<BTreeMap<Uuid, PackUse>>>);
 
 pub struct BaseSource {
     /// A superuser's, at the standby. Dropping it ends the backup there, whatever has happened.
@@ -40,6 +47,7 @@ pub struct BaseSource {
     pub settled: watch::Receiver<Lsn>,
     /// For how long a request that fails is repeated, once the backup has begun.
     pub patience: Duration,
+    pub leftovers: LeftoverPacks,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,16 +81,20 @@ async fn take_in_time(
     source: BaseSource,
     progress: &watch::Sender<BaseProgress>,
 ) -> ArchiveResult<TakenBase> {
-    let BaseSource { session, data, shares_blocks, mut settled, patience } = source;
+    let BaseSource { session, data, shares_blocks, mut settled, patience, leftovers } = source;
     let has_checksums = check_standby(branch, &session).await?;
-    let former = if shares_blocks { last_manifest(branch, &branch.catalogue().await?).await? } else { None };
+    let catalogue = branch.catalogue_of_bases().await?;
+    leftovers.0.lock().retain(|pack, _| catalogue.has(&ObjectName::Pack(*pack)));
+    let former = if shares_blocks { last_manifest(branch, &catalogue).await? } else { None };
     let start =
         parsed(session.query_one("SELECT pg_backup_start('quorate', true)::text", &[]).await?.get(0))?;
 
     progress.send_replace(BaseProgress::default());
     let (full, waiting) = mpsc::channel(1);
-    let (mut packer, reading) = (Packer::new(former.as_ref(), full), progress.clone());
-    drop(former);
+    let shared = former.iter().flat_map(|manifest| &manifest.packs);
+    let (mut packer, reading) =
+        (Packer::new(shared.chain(leftovers.0.lock().iter()), full), progress.clone());
+    drop((former, catalogue));
     let read = async {
         let copy = move || {
             reader::copy(&data, has_checksums, &mut packer, &reading).map(|left_out| (packer, left_out))
@@ -94,7 +106,7 @@ async fn take_in_time(
     };
     // The uploads first, because their failure makes the reader give up too.
     let ((), (id, left_out, manifest)) =
-        tokio::try_join!(biased; upload(branch, waiting, patience, progress), read)?;
+        tokio::try_join!(biased; upload(branch, waiting, &leftovers, patience, progress), read)?;
 
     let is_settled = tokio::time::timeout(SETTLE_LIMIT, settled.wait_for(|settled| *settled >= id.end)).await;
     if !is_settled.is_ok_and(|found| found.is_ok()) {
@@ -102,22 +114,27 @@ async fn take_in_time(
     }
     // After a rewind the same positions would be of another log, but the session would have ended.
     check_standby(branch, &session).await?;
-    let catalogue = repeated(patience, || branch.catalogue()).await?;
+    let catalogue = repeated(patience, || branch.catalogue_of_bases()).await?;
     branch.check_packs(&catalogue, manifest.packs.keys())?;
     store(branch, ObjectName::Base(id), blocking(move || manifest.text()).await.into(), patience, progress)
         .await?;
+    leftovers.0.lock().clear();
     Ok(TakenBase { id, left_out })
 }
 
 fn upload<'a>(
     branch: &'a Branch,
     mut packs: mpsc::Receiver<FullPack>,
+    leftovers: &'a LeftoverPacks,
     patience: Duration,
     progress: &'a watch::Sender<BaseProgress>,
 ) -> BoxFuture<'a, ArchiveResult<()>> {
     let packs = futures::stream::poll_fn(move |context| packs.poll_recv(context));
-    let uploads =
-        packs.map(move |pack| store(branch, ObjectName::Pack(pack.id), pack.bytes, patience, progress));
+    let uploads = packs.map(move |FullPack { id, bytes, contents }| async move {
+        store(branch, ObjectName::Pack(id), bytes, patience, progress).await?;
+        leftovers.0.lock().insert(id, contents);
+        Ok(())
+    });
     Box::pin(uploads.buffer_unordered(UPLOADS_AT_ONCE).try_collect())
 }
 

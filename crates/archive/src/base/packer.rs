@@ -1,6 +1,6 @@
 //! Sorts the blocks of a backup into those that the store has and those that go into new packs. Blocks while the store is behind.
 
-use super::manifest::{BLOCK_BYTES, BaseManifest, BlockHash, BlockUse, PACK_UNIT_BYTES};
+use super::manifest::{BLOCK_BYTES, BaseManifest, BlockHash, BlockUse, PACK_UNIT_BYTES, PackUse};
 use crate::error::{ArchiveError, ArchiveResult};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
@@ -12,6 +12,7 @@ const PACK_BYTES: usize = 16 << 20;
 pub struct FullPack {
     pub id: Uuid,
     pub bytes: Vec<u8>,
+    pub contents: PackUse,
 }
 
 pub struct Packer {
@@ -24,9 +25,12 @@ pub struct Packer {
 }
 
 impl Packer {
-    pub fn new(former: Option<&BaseManifest>, full: mpsc::Sender<FullPack>) -> Packer {
+    pub fn new<'a>(
+        stored: impl IntoIterator<Item = (&'a Uuid, &'a PackUse)>,
+        full: mpsc::Sender<FullPack>,
+    ) -> Packer {
         let (mut known, mut sizes) = (HashMap::new(), HashMap::new());
-        for (id, pack) in former.iter().flat_map(|manifest| &manifest.packs) {
+        for (id, pack) in stored {
             let used = BTreeMap::from_iter(pack.blocks.iter().map(|block| (block.at, block.length)));
             // A restore fetches whole packs, so one that is mostly outdated is given up.
             if 2 * used.values().map(|length| u64::from(*length)).sum::<u64>() >= u64::from(pack.bytes) {
@@ -73,7 +77,9 @@ impl Packer {
     }
 
     fn send(&mut self) -> ArchiveResult<()> {
-        let pack = std::mem::replace(&mut self.open, empty_pack());
+        let mut pack = std::mem::replace(&mut self.open, empty_pack());
+        let blocks = self.manifest.packs.get(&pack.id).map(|used| used.blocks.clone()).unwrap_or_default();
+        pack.contents = PackUse { bytes: pack.bytes.len() as u32, blocks };
         self.sizes.insert(pack.id, pack.bytes.len() as u32);
         self.full.blocking_send(pack).map_err(|_| given_up())
     }
@@ -89,7 +95,11 @@ impl Packer {
 
 /// Not named by its content: retention may be deleting an old pack of the same.
 fn empty_pack() -> FullPack {
-    FullPack { id: Uuid::new_v4(), bytes: Vec::with_capacity(PACK_BYTES + BLOCK_BYTES) }
+    FullPack {
+        id: Uuid::new_v4(),
+        bytes: Vec::with_capacity(PACK_BYTES + BLOCK_BYTES),
+        contents: PackUse::default(),
+    }
 }
 
 fn given_up() -> ArchiveError {
@@ -103,7 +113,7 @@ mod tests {
     /// Each letter is a block. Also returns how many were sent.
     fn pack(former: Option<&BaseManifest>, letters: &str) -> (BaseManifest, usize) {
         let (full, mut sent) = mpsc::channel(1);
-        let mut packer = Packer::new(former, full);
+        let mut packer = Packer::new(former.into_iter().flat_map(|former| &former.packs), full);
         packer
             .add_file("f", &Vec::from_iter(letters.bytes().flat_map(|letter| vec![letter; BLOCK_BYTES])))
             .unwrap();

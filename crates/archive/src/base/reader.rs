@@ -2,7 +2,7 @@
 
 use super::BaseProgress;
 use super::files::{self, CONTROL_FILE};
-use super::manifest::BLOCK_BYTES;
+use super::manifest::block_bytes;
 use super::packer::Packer;
 use crate::error::{ArchiveError, ArchiveResult};
 use quorate_pg_files::no_links;
@@ -41,7 +41,8 @@ pub fn copy(
     listing.add(data, "")?;
     progress.send_modify(|progress| progress.total_bytes = listing.files.iter().map(|file| file.1).sum());
     listing.directories.into_iter().for_each(|directory| packer.add_directory(directory));
-    let mut block = Vec::with_capacity(BLOCK_BYTES);
+    let size = block_bytes(progress.borrow().total_bytes);
+    let mut block = Vec::with_capacity(size);
     for (name, bytes) in listing.files.iter().filter(|(name, _)| name != CONTROL_FILE) {
         let path = data.join(name);
         let Some(file) = unless_gone(no_links::open(&path)).map_err(ArchiveError::file(&path))? else {
@@ -49,10 +50,10 @@ pub fn copy(
         };
         let first_page = files::first_page(name).filter(|_| has_checksums);
         packer.begin_file(name);
-        for offset in (0..*bytes).step_by(BLOCK_BYTES) {
+        for offset in (0..*bytes).step_by(size) {
             block.clear();
             (&file)
-                .take((bytes - offset).min(BLOCK_BYTES as u64))
+                .take((bytes - offset).min(size as u64))
                 .read_to_end(&mut block)
                 .map_err(ArchiveError::file(&path))?;
             if let Some(first) = first_page
@@ -63,7 +64,7 @@ pub fn copy(
             }
             packer.add_block(&block)?;
             progress.send_modify(|progress| progress.read_bytes += block.len() as u64);
-            if block.len() < BLOCK_BYTES {
+            if block.len() < size {
                 break;
             }
         }

@@ -6,21 +6,20 @@
 use super::local::LocalLog;
 use super::walker::{RecordKind, RecordWalker};
 use crate::branch::Branch;
-use crate::catalogue::Catalogue;
+use crate::catalogue::{Catalogue, SEGMENTS_IN_FLIGHT};
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::names::{Moment, NO_COMMIT, ObjectName, SegmentId, segment_bytes, segment_end, segment_start};
 use crate::timelines::Timelines;
 use bytes::Bytes;
 use chrono::TimeDelta;
+use futures::future::join_all;
 use quorate_model::{Lsn, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// So that the caller can release log while a long backlog is worked off.
-const SEGMENTS_A_ROUND: usize = 16;
-/// More are merged into one, or a segment that fills slowly would be tens of thousands of requests to a restore.
+/// Then the newest are merged, or a segment that fills slowly would be tens of thousands of requests to a restore.
 const MAX_PIECES: usize = 64;
 const WALK_BYTES: u64 = 1 << 20;
 
@@ -69,6 +68,7 @@ struct ArchiverWork {
     stored: BTreeSet<ObjectName>,
     /// The archive is known to hold every commit up to then.
     complete_at: Moment,
+    last_commit: Moment,
     gap: Option<Range<Lsn>>,
 }
 
@@ -90,7 +90,12 @@ impl Archiver {
         (self.work, self.stored_until) = (None, Some(keep_from));
     }
 
-    /// One round. It may be cancelled, and repeated after any error.
+    /// The time of the last commit that it has read, stored or not.
+    pub fn last_commit(&self) -> Option<Moment> {
+        self.work.as_ref().map(|work| work.last_commit)
+    }
+
+    /// One round, of a bounded size, so that the caller can release log while a backlog is worked off. It may be cancelled, and repeated after any error.
     pub async fn advance(&mut self, flushed: FlushedLog) -> ArchiveResult<ArchivedLog> {
         let mut work =
             match self.work.take().filter(|work| work.local.timelines.current() == flushed.timeline) {
@@ -101,19 +106,14 @@ impl Archiver {
                 },
             };
         let end = flushed.end.min(work.limit);
-        let mut is_caught_up = false;
-        for _ in 0..SEGMENTS_A_ROUND {
-            work = blocking(move || work.walk(end).map(|()| work)).await?;
-            match work.send(&self.branch).await {
-                Ok(true) => continue,
-                Ok(false) => is_caught_up = true,
-                Err(error) => {
-                    self.work = matches!(error, ArchiveError::Store { .. }).then_some(work);
-                    return Err(error);
-                }
+        work = blocking(move || work.walk(end).map(|()| work)).await?;
+        let is_caught_up = match work.send(&self.branch).await {
+            Ok(is_caught_up) => is_caught_up,
+            Err(error) => {
+                self.work = matches!(error, ArchiveError::Store { .. }).then_some(work);
+                return Err(error);
             }
-            break;
-        }
+        };
         self.stored_until = Some(work.start);
         let work = self.work.insert(work);
         let is_due = |at: &Moment| *at - work.complete_at >= self.quiet_every;
@@ -159,6 +159,7 @@ impl Archiver {
             points,
             stored,
             complete_at: NO_COMMIT,
+            last_commit: NO_COMMIT,
             gap: None,
         }
     }
@@ -215,11 +216,20 @@ fn is_from(name: &ObjectName, start: Lsn) -> bool {
     }
 }
 
+/// Where the piece with the `new` log begins. It takes in a stored piece only if that at least doubles its size, so a byte
+/// is sent a few times at most.
+fn merged_from(pieces: &[Range<Lsn>], new: Range<Lsn>) -> Lsn {
+    let is_small = |piece: &&Range<Lsn>| piece.end.since(piece.start) <= new.end.since(piece.end);
+    let first = pieces.iter().find(is_small).filter(|_| pieces.len() >= MAX_PIECES);
+    first.map_or(new.start, |piece| piece.start.min(new.start))
+}
+
 impl ArchiverWork {
-    /// Reads on until the segment's last record is whole, or to `end`. Blocking.
+    /// Reads on until the last record of a round's segments is whole, or to `end`. Blocking.
     fn walk(&mut self, end: Lsn) -> ArchiveResult<()> {
         let (segments, timelines) = (self.local.segments, &self.local.timelines);
-        while self.walker.position() < end && self.walker.whole_until() < segment_end(segments, self.start) {
+        let round_end = self.round_end();
+        while self.walker.position() < end && self.walker.whole_until() < round_end {
             let from = self.walker.position();
             let fork = timelines.end_of(timelines.at(from)).unwrap_or(end);
             let to = end.min(fork).min(segment_end(segments, from)).min(Lsn(from.0 + WALK_BYTES));
@@ -228,7 +238,7 @@ impl ArchiverWork {
                     let start = segment_start(segments, record.before);
                     let file = SegmentId { start, timeline: timelines.at(record.before) };
                     self.latest.entry(file).and_modify(|latest| *latest = at.max(*latest)).or_insert(at);
-                    self.complete_at = self.complete_at.max(at);
+                    (self.complete_at, self.last_commit) = (self.complete_at.max(at), at);
                 }
                 RecordKind::Point(digest) => self.points.push(ObjectName::Point { lsn: record.end, digest }),
                 RecordKind::Switch | RecordKind::Other => {}
@@ -237,29 +247,43 @@ impl ArchiverWork {
         Ok(())
     }
 
-    /// Sends what is whole of the segment. True if that was all of it.
+    fn round_end(&self) -> Lsn {
+        Lsn(self.start.0 + SEGMENTS_IN_FLIGHT as u64 * segment_bytes(self.local.segments))
+    }
+
+    /// Sends the round's whole files at once, and then the piece behind them. False if more files may be waiting.
     async fn send(&mut self, branch: &Branch) -> ArchiveResult<bool> {
         // Before their log, because nobody walks a stored segment again.
         while let Some(point) = self.points.last() {
             branch.mark(point).await?;
             self.points.pop();
         }
+        let (segments, round_end) = (self.local.segments, self.round_end());
         let whole_until = self.walker.whole_until();
-        for (file, end) in Vec::from_iter(self.local.files_at(self.start)) {
-            if self.stored.contains(&ObjectName::Segment(file)) && end <= whole_until {
-                continue;
-            }
-            let of_segment = self.latest.range(..=file).filter(|(earlier, _)| earlier.start == file.start);
-            let latest = of_segment.map(|(_, latest)| *latest).fold(NO_COMMIT, Moment::max);
-            if end > whole_until {
-                return self.send_piece(branch, file, whole_until, latest).await.map(|()| false);
-            }
-            self.send_segment(branch, file, end, latest).await?;
+        let starts = (self.start.0..round_end.0).step_by(segment_bytes(segments) as usize).map(Lsn);
+        let mut whole = Vec::from_iter(starts.flat_map(|start| self.local.files_at(start)));
+        let open = whole.split_off(whole.partition_point(|(_, end)| *end <= whole_until)).first().copied();
+        whole.retain(|(file, _)| !self.stored.contains(&ObjectName::Segment(*file)));
+
+        // None is cancelled for another's failure, so the next round repeats only what has failed.
+        let sent = join_all(whole.iter().map(|(file, end)| self.send_segment(branch, *file, *end))).await;
+        for ((file, _), _) in whole.iter().zip(&sent).filter(|(_, sent)| sent.is_ok()) {
+            let pieces = self.pieces(*file).map(|(name, _)| name).collect();
+            self.replace(branch, pieces, ObjectName::Segment(*file)).await;
         }
-        self.start = segment_end(self.local.segments, self.start);
+        sent.into_iter().collect::<ArchiveResult<()>>()?;
+
+        self.start = open.map_or(round_end, |(file, _)| file.start);
         self.latest.retain(|file, _| file.start >= self.start);
         self.stored.retain(|name| is_from(name, self.start) || matches!(name, ObjectName::Quiet { .. }));
-        Ok(true)
+        let Some((file, _)) = open else { return Ok(false) };
+        self.send_piece(branch, file, whole_until).await.map(|()| true)
+    }
+
+    /// The latest commit that begins in the file, which repeats the earlier timelines of its segment.
+    fn latest_in(&self, file: SegmentId) -> Moment {
+        let of_segment = self.latest.range(..=file).filter(|(earlier, _)| earlier.start == file.start);
+        of_segment.map(|(_, latest)| *latest).fold(NO_COMMIT, Moment::max)
     }
 
     async fn read(&self, range: Range<Lsn>) -> ArchiveResult<Vec<u8>> {
@@ -275,31 +299,17 @@ impl ArchiverWork {
         })
     }
 
-    async fn send_segment(
-        &mut self,
-        branch: &Branch,
-        file: SegmentId,
-        end: Lsn,
-        latest: Moment,
-    ) -> ArchiveResult<()> {
+    async fn send_segment(&self, branch: &Branch, file: SegmentId, end: Lsn) -> ArchiveResult<()> {
+        let _turn = branch.turn_to_upload().await;
         let mut bytes = self.read(file.start..end).await?;
         let length = bytes.len();
         // What lies behind a fork differs from copy to copy.
         bytes.resize(segment_bytes(self.local.segments) as usize, 0);
-        branch.mark(&ObjectName::SegmentTime { segment: file, latest }).await?;
-        branch.ensure(&ObjectName::Segment(file), length, bytes.into()).await?;
-        self.replace(branch, self.pieces(file).map(|(name, _)| name).collect(), ObjectName::Segment(file))
-            .await;
-        Ok(())
+        branch.mark(&ObjectName::SegmentTime { segment: file, latest: self.latest_in(file) }).await?;
+        branch.ensure(&ObjectName::Segment(file), length, bytes.into()).await.map(drop)
     }
 
-    async fn send_piece(
-        &mut self,
-        branch: &Branch,
-        file: SegmentId,
-        to: Lsn,
-        latest: Moment,
-    ) -> ArchiveResult<()> {
+    async fn send_piece(&mut self, branch: &Branch, file: SegmentId, to: Lsn) -> ArchiveResult<()> {
         let reach = |reached: Lsn, (_, range): (_, Range<Lsn>)| {
             if range.start <= reached { reached.max(range.end) } else { reached }
         };
@@ -311,7 +321,8 @@ impl ArchiverWork {
         {
             return Ok(());
         }
-        let from = if self.pieces(file).count() >= MAX_PIECES { file.start } else { reached };
+        let pieces = Vec::from_iter(self.pieces(file).map(|(_, range)| range));
+        let (from, latest) = (merged_from(&pieces, reached..to), self.latest_in(file));
         let (name, bytes) =
             (ObjectName::Piece { segment: file, from, to, latest }, self.read(from..to).await?);
         branch.ensure(&name, bytes.len(), bytes.into()).await?;
@@ -345,5 +356,23 @@ impl ArchiverWork {
         }
         self.stored.retain(|name| !former.contains(name));
         self.stored.insert(new);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trickle_is_sent_a_few_times_and_stays_in_few_pieces() {
+        let (mut pieces, mut sent) = (Vec::<Range<Lsn>>::new(), 0);
+        for to in (100..4 << 20).step_by(100).map(Lsn) {
+            let from = merged_from(&pieces, Lsn(to.0 - 100)..to);
+            pieces.retain(|piece| piece.start < from);
+            pieces.push(from..to);
+            sent += to.since(from);
+            assert!(pieces.len() <= MAX_PIECES);
+        }
+        assert!(sent < 12 * (4 << 20), "{sent}");
     }
 }

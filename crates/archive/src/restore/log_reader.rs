@@ -5,6 +5,7 @@ use crate::catalogue::{Catalogue, LogExtent};
 use crate::error::{ArchiveError, ArchiveResult, joined};
 use crate::log::walker::{RecordWalker, WalkedRecord};
 use crate::names::{segment_bytes, segment_start};
+use crate::planner::RestoreTarget;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -58,7 +59,11 @@ impl ArchivedLogReader {
             if !matches!(error, ArchiveError::Missing(_)) || self.relisted_at == Some(at) {
                 return Err(error);
             }
-            self.fetched = fetch(&self.branch, Arc::new(self.branch.catalogue().await?), at..self.end);
+            self.fetched = fetch(
+                &self.branch,
+                Arc::new(self.branch.catalogue_for(&RestoreTarget::Lsn(at)).await?),
+                at..self.end,
+            );
             self.relisted_at = Some(at);
         }
         Ok(None)

@@ -4,7 +4,9 @@ use crate::error::ArchiveError;
 use std::path::PathBuf;
 use url::Url;
 
-const OPTIONS: &str = "endpoint, region, account, credentials and conditional";
+const OPTIONS: &str = "endpoint, region, account, credentials, conditional, style, kms_key and storage_class";
+/// Their objects cannot be read without a wait of hours.
+const COLD_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreKind {
@@ -36,13 +38,32 @@ pub struct StoreAddress {
     pub credentials: CredentialSource,
     /// The store can refuse a put whose name is taken.
     pub is_conditional: bool,
+    /// S3's bucket is named in the host, not in the path.
+    pub is_virtual_hosted: bool,
+    /// The key with which S3 encrypts the objects.
+    pub kms_key: Option<String>,
+    /// Of whole segments and of packs. Small objects are soon deleted, which such classes charge for.
+    pub storage_class: Option<String>,
 }
 
 impl StoreAddress {
     fn of(kind: StoreKind, bucket: &str, prefix: &str) -> StoreAddress {
         let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
-        let (endpoint, region, account, credentials) = Default::default();
-        StoreAddress { kind, bucket, prefix, endpoint, region, account, credentials, is_conditional: true }
+        let (endpoint, region, account, credentials, kms_key, storage_class) = Default::default();
+        let (is_conditional, is_virtual_hosted) = (true, false);
+        StoreAddress {
+            kind,
+            bucket,
+            prefix,
+            endpoint,
+            region,
+            account,
+            credentials,
+            is_conditional,
+            is_virtual_hosted,
+            kms_key,
+            storage_class,
+        }
     }
 
     /// No refusal repeats a value, which may be a secret in the wrong place.
@@ -79,6 +100,30 @@ impl StoreAddress {
                     "no" | "off" | "false" => false,
                     _ => return Err("conditional is yes or no".to_owned()),
                 }
+            }
+            ("style", word, StoreKind::S3) => {
+                self.is_virtual_hosted = match word.to_ascii_lowercase().as_str() {
+                    "virtual" | "host" => true,
+                    "path" => false,
+                    _ => return Err("style is path or virtual".to_owned()),
+                }
+            }
+            ("kms_key", key, StoreKind::S3) if key.split([':', '/']).all(is_word) => {
+                self.kms_key = Some(key.to_owned())
+            }
+            ("kms_key", _, StoreKind::S3) => return Err("kms_key is a key's id, ARN or alias".to_owned()),
+            ("style" | "kms_key", ..) => return Err("style and kms_key are for s3://".to_owned()),
+            ("storage_class", class, kind) => {
+                let upper = class.to_ascii_uppercase();
+                if !is_word(class)
+                    || COLD_CLASSES.contains(&&*upper)
+                    || *kind == StoreKind::Azure && upper == "ARCHIVE"
+                {
+                    return Err(
+                        "storage_class is one that can be read at once, such as STANDARD_IA".to_owned()
+                    );
+                }
+                self.storage_class = Some(if *kind == StoreKind::Azure { class.to_owned() } else { upper });
             }
             _ => return Err(format!("the options are {OPTIONS}; keys belong in a file or the environment")),
         }
@@ -121,6 +166,13 @@ fn parse(text: &str) -> Result<StoreAddress, String> {
         .map_err(|_| "the folder has an empty or odd part")?;
     let mut address = StoreAddress::of(kind, url.host_str().ok_or(FORMS)?, prefix.as_ref());
     url.query_pairs().try_for_each(|(option, value)| address.set(&option, &value))?;
+    if let Some(endpoint) = address.endpoint.as_mut().filter(|_| address.is_virtual_hosted) {
+        let (domain, front) = (endpoint.domain().unwrap_or_default(), format!("{}.", address.bucket));
+        let host = format!("{front}{}", domain.strip_prefix(&front).unwrap_or(domain));
+        if domain.is_empty() || endpoint.set_host(Some(&host)).is_err() {
+            return Err("style=virtual needs an endpoint with a host name".to_owned());
+        }
+    }
     Ok(address)
 }
 
@@ -151,6 +203,23 @@ mod tests {
         );
         assert_eq!(parse("file:///mnt/my%20disk"), parse("/mnt/my disk"));
         assert_eq!(parse("gs://b").unwrap().credentials, CredentialSource::Environment);
+    }
+
+    #[test]
+    fn a_bucket_may_be_in_the_host_and_its_class_must_be_readable() {
+        for host in ["s3.example", "b.s3.example"] {
+            let address = parse(&format!("s3://b?style=virtual&endpoint=https://{host}:9")).unwrap();
+            assert_eq!(address.endpoint.unwrap().as_str(), "https://b.s3.example:9/");
+        }
+        assert_eq!(parse("s3://b?storage_class=standard_ia").unwrap().storage_class.unwrap(), "STANDARD_IA");
+        for wrong in [
+            "s3://b?storage_class=glacier",
+            "az://b?storage_class=Archive",
+            "gs://b?kms_key=k",
+            "s3://b?style=virtual&endpoint=http://10.0.0.1",
+        ] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

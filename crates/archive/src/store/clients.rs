@@ -52,6 +52,10 @@ fn s3_builder(
 ) -> AmazonS3Builder {
     // Some services that speak S3 refuse its deletion of many objects at once.
     let mut builder = AmazonS3Builder::new().with_bucket_name(&address.bucket).with_disable_bulk_delete(true);
+    builder = builder.with_virtual_hosted_style_request(address.is_virtual_hosted);
+    if let Some(key) = &address.kms_key {
+        builder = builder.with_sse_kms_encryption(key);
+    }
     for name in AWS_PLATFORM.into_iter().filter(|_| address.credentials == CredentialSource::Instance) {
         if let Some((key, value)) = name.to_lowercase().parse().ok().zip(environment.get(name)) {
             builder = builder.with_config(key, value);

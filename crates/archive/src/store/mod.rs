@@ -1,8 +1,9 @@
-//! An object store or a directory. No object is ever overwritten, and none counts as stored before the store shows it.
+//! An object store or a directory. No object is ever overwritten.
 
 pub mod address;
 mod clients;
 mod credentials;
+mod listing;
 
 use crate::error::{ArchiveError, ArchiveResult, blocking, cause_of};
 use crate::names::Moment;
@@ -10,16 +11,18 @@ use address::{StoreAddress, StoreKind};
 use bytes::Bytes;
 use credentials::StoreCredentials;
 use futures::{StreamExt, TryStreamExt};
+pub(crate) use listing::ListedFile;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Attribute, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-/// For a directory on a file server that hangs, and for a listing of millions. Requests have shorter limits.
+/// For a directory on a file server that hangs. Requests have shorter limits.
 const CALL_LIMIT: Duration = Duration::from_secs(900);
 const REREAD_PAUSE: Duration = Duration::from_secs(1);
 /// The error codes of S3 and Azure for an object that cannot be read until an operator has fetched it.
@@ -32,11 +35,18 @@ pub(crate) const DATABASES: &str = "databases";
 /// Above the largest content, stored without any gain.
 const OBJECT_LIMIT_BYTES: u64 = 2 * crate::codec::CONTENT_LIMIT_BYTES as u64;
 
-pub(crate) struct ListedFile {
-    /// Below the folder that was listed.
-    pub path: String,
-    pub bytes: u64,
-    pub stored: Moment,
+/// Of all databases together, which bounds their memory.
+const SEGMENT_UPLOADS: usize = 16;
+
+/// How an object is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PutKind {
+    /// It counts as stored only once a second request has found it.
+    Confirmed,
+    /// Likewise, in the address's storage class.
+    Bulk,
+    /// One request. For the small, frequent objects that a confirmed one replaces before any WAL is released.
+    Unconfirmed,
 }
 
 /// With whether it sends checksums.
@@ -53,6 +63,7 @@ pub struct ArchiveStore {
     is_marked: bool,
     /// Only once the store has demanded them, because others refuse them.
     sends_checksums: AtomicBool,
+    pub(crate) segment_uploads: Semaphore,
 }
 
 impl ArchiveStore {
@@ -68,6 +79,7 @@ impl ArchiveStore {
             trouble,
             is_marked: false,
             sends_checksums,
+            segment_uploads: Semaphore::new(SEGMENT_UPLOADS),
         }
     }
 
@@ -126,8 +138,7 @@ impl ArchiveStore {
             blocking(
                 move || Ok(matches!(place.try_exists(), Ok(false)).then(|| place.display().to_string())),
             );
-        let silent = || ArchiveError::Store { object: path.to_owned(), why: "no answer in time".to_owned() };
-        tokio::time::timeout(CALL_LIMIT, look).await.map_err(|_| silent())?
+        in_time(path, look).await?
     }
 
     /// Reads the credentials each time, so that a renewed file needs no restart.
@@ -165,37 +176,32 @@ impl ArchiveStore {
         path: &str,
         work: impl FnOnce(Arc<dyn ObjectStore>, Path) -> F,
     ) -> ArchiveResult<T> {
-        let failure = |why| ArchiveError::Store { object: path.to_owned(), why };
         let called = async {
             let (credentials, client, _) = self.connect().await?;
-            work(client, self.locate(path)).await.map_err(|error| match error {
-                object_store::Error::NotFound { .. } => ArchiveError::Missing(path.to_owned()),
-                error => match credentials.hidden_in(cause_of(&error)) {
-                    why if COLD_STORAGE.iter().any(|code| why.contains(code)) => {
-                        ArchiveError::damaged(path, "it was moved to cold storage")
-                    }
-                    why => failure(why),
-                },
-            })
+            work(client, self.locate(path)).await.map_err(|error| failure(path, &credentials, error))
         };
-        let answer = tokio::time::timeout(CALL_LIMIT, called).await;
-        answer.unwrap_or_else(|_| Err(failure("no answer in time".to_owned())))
+        in_time(path, called).await?
     }
 
     /// False if another object has that name: an earlier one, that of a put at the same time, or a part of this one.
     pub(crate) async fn create(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
+        self.create_as(PutKind::Confirmed, path, content).await
+    }
+
+    pub(crate) async fn create_as(&self, kind: PutKind, path: &str, content: Bytes) -> ArchiveResult<bool> {
         let had_checksum = self.sends_checksums.load(Ordering::Relaxed);
-        match self.put(path, content.clone()).await {
+        match self.put(kind, path, content.clone()).await {
             Err(ArchiveError::Store { why, .. }) if why.contains(LACKS_CHECKSUM) => {
                 self.sends_checksums.store(!had_checksum, Ordering::Relaxed);
-                self.put(path, content).await
+                self.put(kind, path, content).await
             }
             stored => stored,
         }
     }
 
-    async fn put(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
+    async fn put(&self, kind: PutKind, path: &str, content: Bytes) -> ArchiveResult<bool> {
         let (bytes, is_conditional) = (content.len() as u64, self.address.is_conditional);
+        let class = self.address.storage_class.clone().filter(|_| kind == PutKind::Bulk);
         let put = async move |client: Arc<dyn ObjectStore>, place: Path| {
             if !is_conditional {
                 match client.head(&place).await {
@@ -204,8 +210,11 @@ impl ArchiveStore {
                 }
             }
             let mode = if is_conditional { PutMode::Create } else { PutMode::Overwrite };
-            let is_new = match client.put_opts(&place, content.into(), mode.into()).await {
+            let attributes = class.into_iter().map(|class| (Attribute::StorageClass, class)).collect();
+            let options = PutOptions { mode, attributes, ..PutOptions::default() };
+            let is_new = match client.put_opts(&place, content.into(), options).await {
                 Err(object_store::Error::AlreadyExists { .. }) => false,
+                Ok(_) if kind == PutKind::Unconfirmed => return Ok(Some(bytes)),
                 done => done.map(|_| true)?,
             };
             // S3 refuses in the same words while another put is under way, which may yet fail.
@@ -230,30 +239,6 @@ impl ArchiveStore {
             .ok_or_else(|| ArchiveError::damaged(path, "it is larger than any object"))
     }
 
-    /// Everything below a folder, in no order.
-    pub(crate) async fn list(&self, folder: &str) -> ArchiveResult<Vec<ListedFile>> {
-        let list = async |client: Arc<dyn ObjectStore>, place: Path| {
-            let start = format!("{place}/");
-            let files = client.list(Some(&place)).try_filter_map(|file| {
-                let (bytes, stored) = (file.size, file.last_modified);
-                let path = file.location.as_ref().strip_prefix(&start).map(str::to_owned);
-                std::future::ready(Ok(path.map(|path| ListedFile { path, bytes, stored })))
-            });
-            files.try_collect().await
-        };
-        self.patiently(|| self.call(folder, list)).await
-    }
-
-    /// The names of the folders right below one, sorted.
-    pub(crate) async fn folders(&self, folder: &str) -> ArchiveResult<Vec<String>> {
-        let list =
-            async |client: Arc<dyn ObjectStore>, place: Path| client.list_with_delimiter(Some(&place)).await;
-        let found = self.call(folder, list).await?.common_prefixes;
-        let mut names = Vec::from_iter(found.iter().filter_map(|path| path.filename().map(str::to_owned)));
-        names.sort();
-        Ok(names)
-    }
-
     /// An object that is gone already is no error.
     pub(crate) async fn delete(&self, paths: Vec<String>) -> ArchiveResult<()> {
         const AT_ONCE: usize = 8;
@@ -267,23 +252,11 @@ impl ArchiveStore {
         futures::stream::iter(paths).map(delete).buffer_unordered(AT_ONCE).try_collect().await
     }
 
-    pub(crate) async fn empty(&self, folder: &str) -> ArchiveResult<()> {
-        let files = self.list(folder).await?;
-        self.delete(files.iter().map(|file| format!("{folder}/{}", file.path)).collect()).await?;
-        match self.list(folder).await?.is_empty() {
-            true => Ok(()),
-            false => Err(ArchiveError::Store {
-                object: folder.to_owned(),
-                why: "objects are still there".to_owned(),
-            }),
-        }
-    }
-
     /// Leaves an object by which other nodes can tell that they reach the same store.
     pub async fn leave_probe(&self, probe: Uuid) -> ArchiveResult<()> {
         // No restore could do without listing.
         self.list(PROBES).await?;
-        self.create(&format!("{PROBES}/{probe}"), Bytes::new()).await.map(drop)
+        self.create_as(PutKind::Bulk, &format!("{PROBES}/{probe}"), Bytes::new()).await.map(drop)
     }
 
     pub async fn find_probe(&self, probe: Uuid) -> ArchiveResult<()> {
@@ -302,5 +275,22 @@ impl ArchiveStore {
             .call(&path, async |client: Arc<dyn ObjectStore>, place: Path| client.head(&place).await)
             .await?;
         self.delete(vec![path]).await.map(|()| found.last_modified)
+    }
+}
+
+async fn in_time<T>(path: &str, work: impl Future<Output = T>) -> ArchiveResult<T> {
+    let silent = |_| ArchiveError::Store { object: path.to_owned(), why: "no answer in time".to_owned() };
+    tokio::time::timeout(CALL_LIMIT, work).await.map_err(silent)
+}
+
+fn failure(path: &str, credentials: &StoreCredentials, error: object_store::Error) -> ArchiveError {
+    if matches!(error, object_store::Error::NotFound { .. }) {
+        return ArchiveError::Missing(path.to_owned());
+    }
+    match credentials.hidden_in(cause_of(&error)) {
+        why if COLD_STORAGE.iter().any(|code| why.contains(code)) => {
+            ArchiveError::damaged(path, "it was moved to cold storage")
+        }
+        why => ArchiveError::Store { object: path.to_owned(), why },
     }
 }

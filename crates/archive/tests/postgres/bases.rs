@@ -58,6 +58,7 @@ async fn a_backup_shares_blocks_finds_a_bad_page_and_gives_way_to_an_older_one()
         data: scene.primary.data(),
         shares_blocks: true,
         patience: Default::default(),
+        leftovers: Default::default(),
         settled: tokio::sync::watch::channel(quorate_model::Lsn(0)).1,
     };
     let refused = base::take(&scene.branch, source, &tokio::sync::watch::Sender::default()).await;

@@ -34,7 +34,7 @@ pub async fn fail_over(mut scene: Scene) -> Scene {
     let other = Instance::standby_of(&scene.primary).await;
     // The new standby lacks the log before its copy.
     scene.archive().await.unwrap();
-    let Scene { mut primary, standby, branch, archiver, patience } = scene;
+    let Scene { mut primary, standby, branch, archiver, patience, leftovers } = scene;
     let mut standbys = [(archiver_at(&other, &branch).await, other), (archiver, standby)];
     write_until_killed(&primary).await;
     for _ in 0..4 {
@@ -67,7 +67,7 @@ pub async fn fail_over(mut scene: Scene) -> Scene {
         }
     }
     standby.start(Some(primary.home.path()));
-    Scene { primary, standby, branch, archiver, patience }
+    Scene { primary, standby, branch, archiver, patience, leftovers }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,8 +179,11 @@ async fn retention_deletes_the_old_and_leaves_the_promised() {
     std::fs::File::open(young).unwrap().set_modified(in_an_hour).unwrap();
     scene.archive().await.unwrap();
     let policy = RetentionPolicy { keep: TimeDelta::days(1), grace: TimeDelta::zero() };
-    assert_eq!(prune(&scene.branch, policy).await.unwrap(), []);
-    let deleted = prune(&scene.branch, RetentionPolicy { keep: TimeDelta::zero(), ..policy }).await.unwrap();
+    assert_eq!(prune(&scene.branch, policy, &Default::default()).await.unwrap(), []);
+    let deleted =
+        prune(&scene.branch, RetentionPolicy { keep: TimeDelta::zero(), ..policy }, &Default::default())
+            .await
+            .unwrap();
     assert!(
         deleted.contains(&ObjectName::Base(old))
             && deleted.iter().any(|name| matches!(name, ObjectName::Segment(_)))

@@ -32,6 +32,8 @@ pub enum StoreFault {
     DemandsChecksums,
     HasColdPacks,
     RefusesPacks,
+    /// It refuses the puts whose path contains this.
+    RefusesPuts(&'static str),
 }
 
 struct Behaviour {
@@ -39,6 +41,7 @@ struct Behaviour {
     service: S3Service,
     fault: Option<StoreFault>,
     faulty_answers: usize,
+    requests: Vec<(Method, String, hyper::HeaderMap)>,
 }
 
 pub struct S3Server {
@@ -63,6 +66,7 @@ impl S3Server {
             service: service(&home, "first-secret"),
             fault: None,
             faulty_answers: 0,
+            requests: Vec::new(),
         }));
         let server =
             S3Server { home, port: listener.local_addr().unwrap().port(), behaviour: behaviour.clone() };
@@ -118,6 +122,11 @@ impl S3Server {
         self.behaviour.lock().faulty_answers
     }
 
+    /// Those since the last call, with their paths.
+    pub fn take_requests(&self) -> Vec<(Method, String, hyper::HeaderMap)> {
+        std::mem::take(&mut self.behaviour.lock().requests)
+    }
+
     pub fn heal(&self) {
         let mut behaviour = self.behaviour.lock();
         assert!(std::mem::take(&mut behaviour.faulty_answers) > 0, "{:?} met no request", behaviour.fault);
@@ -146,10 +155,18 @@ async fn answer(
             StoreFault::HasColdPacks => {
                 request.method() == Method::GET && request.uri().path().contains("/pack/")
             }
+            StoreFault::RefusesPuts(part) => {
+                request.method() == Method::PUT && request.uri().path().contains(part)
+            }
             StoreFault::RefusesPacks => {
                 request.method() == Method::PUT && request.uri().path().contains("/pack/")
             }
         });
+        behaviour.requests.push((
+            request.method().clone(),
+            request.uri().path().to_owned(),
+            request.headers().clone(),
+        ));
         behaviour.faulty_answers += usize::from(fault.is_some());
         (behaviour.service.clone(), fault)
     };
@@ -157,7 +174,7 @@ async fn answer(
     let served = service.call(request.map(s3s::Body::from));
     let status = match fault {
         None => return served.await,
-        Some(StoreFault::Unavailable | StoreFault::RefusesPacks) => 503,
+        Some(StoreFault::Unavailable | StoreFault::RefusesPacks | StoreFault::RefusesPuts(_)) => 503,
         Some(StoreFault::RefusesListings) => return Ok(refusal(403, "AccessDenied")),
         Some(StoreFault::DemandsChecksums) => return Ok(refusal(400, "InvalidRequest")),
         Some(StoreFault::HasColdPacks) => return Ok(refusal(403, "InvalidObjectState")),

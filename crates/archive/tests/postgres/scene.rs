@@ -39,6 +39,7 @@ pub struct Scene {
     pub archiver: Archiver,
     /// Of base backups.
     pub patience: std::time::Duration,
+    pub leftovers: base::LeftoverPacks,
 }
 
 impl Scene {
@@ -68,6 +69,7 @@ impl Scene {
             standby,
             branch,
             patience: Default::default(),
+            leftovers: Default::default(),
         }
     }
 
@@ -116,6 +118,7 @@ impl Scene {
             shares_blocks,
             settled,
             patience: self.patience,
+            leftovers: self.leftovers.clone(),
         };
         let (branch, progress) = (self.branch.clone(), watch::Sender::default());
         // As a task, which is how a daemon runs it.

@@ -7,6 +7,7 @@ use quorate_archive::archive::Archive;
 use quorate_archive::branch::BranchFacts;
 use quorate_archive::error::ArchiveError;
 use quorate_archive::keys::Keyring;
+use quorate_archive::log::archiver::FlushedLog;
 use quorate_archive::names::ObjectName;
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use std::time::Duration;
@@ -181,4 +182,60 @@ async fn a_locked_bucket_works_a_passing_error_is_waited_out_and_a_cold_pack_is_
     server.inject(StoreFault::HasColdPacks);
     let failure = scene.restore(&RestoreTarget::Latest).await.map(drop).unwrap_err();
     assert!(failure.is_loss() && failure.to_string().contains("cold storage"), "{failure}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_round_is_one_request_and_a_failure_repeats_only_what_has_failed() {
+    let server = S3Server::start().await;
+    let address = format!("{}&storage_class=reduced_redundancy&kms_key=alias/backups", server.address());
+    let unknown =
+        store_at(&address.replace("reduced_redundancy", "unknown")).leave_probe(uuid::Uuid::nil()).await;
+    assert!(unknown.is_err_and(|error| error.to_string().contains("InvalidStorageClass")));
+    server.take_requests();
+    let mut scene = Scene::begin(&majors()[0], &address, None).await;
+    let paths = |method: &str| {
+        let requests = server.take_requests().into_iter().filter(|(sent, ..)| sent == method);
+        Vec::from_iter(requests.map(|(_, path, _)| path))
+    };
+
+    server.inject(StoreFault::RefusesPuts("/base/"));
+    let failure = scene.try_base(true).await.unwrap_err().to_string();
+    assert!(failure.contains("/base/"), "{failure}");
+    server.heal();
+    let (_, progress) = scene.try_base(true).await.unwrap();
+    assert!(progress.stored_bytes < 200_000, "the failed attempt's packs are not shared: {progress:?}");
+    for (_, path, headers) in server.take_requests().into_iter().filter(|(method, ..)| method == "PUT") {
+        assert_eq!(headers["x-amz-server-side-encryption-aws-kms-key-id"], "alias/backups");
+        assert_eq!(headers.contains_key("x-amz-storage-class"), path.contains("/pack/"), "{path}");
+    }
+
+    // No segment ends within the next rounds.
+    scene.primary.value("SELECT pg_switch_wal()").await;
+    scene.commit().await;
+    scene.archive().await.unwrap();
+    server.take_requests();
+    for _ in 0..3 {
+        scene.commit().await;
+        let flushed = FlushedLog { complete_at: None, ..scene.flushed().await };
+        scene.archiver.advance(flushed).await.unwrap();
+        assert_eq!(server.take_requests().len(), 1);
+    }
+
+    // One segment fails, and later ones overtake it.
+    let open = scene.primary.value("SELECT pg_walfile_name(pg_current_wal_flush_lsn() + 1048576)").await;
+    scene.write_segments(5).await;
+    let last = scene.commit().await;
+    server.inject(StoreFault::RefusesPuts(format!("/log/{open}").leak()));
+    assert!(scene.archive().await.is_err());
+    server.heal();
+    let catalogue = scene.branch.catalogue().await.unwrap();
+    let end = catalogue.runs.last().unwrap().range.end;
+    let is_ahead = |name: &ObjectName| matches!(name, ObjectName::Segment(segment) if segment.start > end);
+    assert!(scene.names().await.iter().any(is_ahead));
+    assert!(catalogue.gaps().is_empty() && catalogue.is_cut_short && catalogue.usable_base().is_some());
+    server.take_requests();
+    scene.archive().await.unwrap();
+    let segments = paths("PUT").into_iter().filter(|path| path.contains("/log/") && !path.contains('_'));
+    assert_eq!(segments.count(), 1);
+    scene.check(RestoreTarget::Latest, last).await;
 }

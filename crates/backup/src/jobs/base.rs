@@ -32,6 +32,7 @@ impl JobRun {
                     shares_blocks,
                     settled: self.settled.clone(),
                     patience: PATIENCE,
+                    leftovers: self.kept.leftovers.clone(),
                 },
                 &progress,
             )

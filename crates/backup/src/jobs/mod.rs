@@ -147,12 +147,12 @@ impl Jobs {
         })
     }
 
-    /// `end` is how far the log is archived.
+    /// `end` is how far the log is archived, and `size_bytes` the size of the data.
     pub fn offer(
         &mut self,
         node: &BackupNode,
-        about @ (_, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
-        end: Lsn,
+        about @ (database, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
+        (end, size_bytes): (Lsn, u64),
         has_duty: bool,
     ) -> Option<JobOffer> {
         // The pauses have grown while the store was away.
@@ -170,7 +170,7 @@ impl Jobs {
         let wanted = self.survey.filter(|(_, at)| *at <= Instant::now()).map(|(reason, _)| (reason, false));
         let survey = wanted.or(routine).map(|(reason, prunes)| JobKind::Survey { reason, prunes });
         let requested = [RequestedJobKind::Base, RequestedJobKind::Proof].into_iter().filter(|kind| {
-            schedule::is_due(*kind, about, end, unix_ms())
+            schedule::is_due(*kind, about, (end, size_bytes), unix_ms())
                 && (schedule::is_asked_for(record, *kind) || self.has_rested(JobKind::RequestedJob(*kind)))
         });
         let is_gap = matches!(wanted, Some((SurveyReason::Gap, _)));
@@ -178,8 +178,14 @@ impl Jobs {
             .filter(|kind| is_gap || self.has_rested(*kind))
             .into_iter()
             .chain(requested.map(JobKind::RequestedJob));
+        let has_base = record.contents_of(database).is_some_and(|contents| contents.base.is_some());
+        let base_turns = if has_base && !schedule::is_base_damaged(record) {
+            &node.base_turn
+        } else {
+            &node.first_base_turns
+        };
         due.find_map(|kind| {
-            let turns = [&node.base_turn, &node.proof_turn, &node.survey_turns][kind.index().0];
+            let turns = [base_turns, &node.proof_turn, &node.survey_turns][kind.index().0];
             Some(JobOffer(kind, turns.clone().try_acquire_owned().ok()?))
         })
     }

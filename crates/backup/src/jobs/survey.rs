@@ -6,7 +6,6 @@ use crate::opening::OpenBranch;
 use crate::summary::span;
 use crate::{metrics, summary};
 use quorate_archive::archive::data_loss_of;
-use quorate_archive::base::manifest::BaseManifest;
 use quorate_archive::catalogue::Catalogue;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::names::moment;
@@ -68,13 +67,8 @@ impl JobRun {
     /// One that lacks a pack counts like one whose proof has failed, so a full base backup follows.
     async fn check_last_base(&self, open: &OpenBranch, catalogue: &Catalogue) -> ArchiveResult<()> {
         let Some(base) = catalogue.usable_base() else { return Ok(()) };
-        let known = self.kept.packs.lock().take().filter(|(of, _)| *of == base);
         let check = async {
-            let packs = match known {
-                Some((_, packs)) => packs,
-                None => BaseManifest::load(&open.branch, base).await?.packs.into_keys().collect(),
-            };
-            open.branch.check_packs(catalogue, &self.kept.packs.lock().insert((base, packs)).1)
+            open.branch.check_packs(catalogue, &self.kept.packs.packs(&open.branch, catalogue, base).await?)
         };
         let why = match check.await {
             Err(error) if error.is_unreadable() => shortened(&error.to_string()),
@@ -127,9 +121,12 @@ impl JobRun {
             return Ok(());
         };
         let policy = map.archive_policy(database);
-        let deleted =
-            prune(&open.branch, RetentionPolicy { keep: span(policy.keep_ms), grace: span(policy.grace_ms) })
-                .await?;
+        let deleted = prune(
+            &open.branch,
+            RetentionPolicy { keep: span(policy.keep_ms), grace: span(policy.grace_ms) },
+            &self.kept.packs,
+        )
+        .await?;
         tracing::debug!(database = %database.id, objects = deleted.len(), "retention has run");
         let age_ms = policy.keep_ms.saturating_add(policy.grace_ms);
         let has_base = self.record.contents_of(database).is_some_and(|contents| contents.base.is_some());

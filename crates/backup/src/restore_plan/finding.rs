@@ -2,14 +2,14 @@
 
 use super::preparing::{FoundSource, replaced_by};
 use super::records;
-use super::request::{ForeignArchive, RestoreGoal, RestoreOrigin, RestoreRequest, at_ms, shown};
+use super::request::{RestoreGoal, RestoreOrigin, RestoreRequest, at_ms, shown};
+use super::stored::{StoredArchives, current_at};
+use crate::sources::ForeignArchive;
 use crate::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
-use quorate_archive::error::ArchiveError;
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
 use quorate_model::{PartitionMap, SqlError, lookup};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -191,43 +191,41 @@ async fn foreign_sources(
     foreign: &ForeignArchive,
     target: &RestoreTarget,
 ) -> Result<Vec<ArchiveSource>, SqlError> {
-    let (name, mut sources, mut clusters) = (&request.name, Vec::new(), BTreeSet::new());
-    let found = backups
-        .discover(&foreign.address, Some((&name.server, &name.database)), foreign.key.as_ref())
-        .await?;
-    let found = Vec::from_iter(
-        found.into_iter().filter(|(folder, _)| foreign.folder.as_ref().is_none_or(|wanted| wanted == folder)),
-    );
-    let (count, folders) =
-        (found.len(), Vec::from_iter(found.iter().map(|(folder, _)| folder.clone())).join(", "));
-    let opened =
-        Vec::from_iter(found.iter().filter(|(_, source)| source.is_ok()).map(|(folder, _)| folder.clone()))
-            .join(", ");
-    let explain = |error: ArchiveError| match opened.is_empty() {
-        true => SqlError::from(error),
-        false => SqlError::from(error).hint(format!("FOLDER chooses one of those that open: {opened}.")),
-    };
-    for (_, source) in found {
-        let (source, mut until) = (source.map_err(explain)?, None);
-        if count > 1 {
-            clusters.insert(backups.description(&source).await?.cluster);
-            until = backups.branches(&source).await?.iter().find_map(|branch| branch.until());
-        }
-        sources.push((until, source));
+    let (name, hint) = (&request.name, "SHOW RESTORE POINTS FROM ARCHIVE lists what the store holds.");
+    let StoredArchives { open, unreadable } =
+        backups.stored(foreign, Some(&name.server), Some(&name.database)).await?;
+    let folders = Vec::from_iter(open.iter().map(|found| found.source.place.folder.as_str())).join(", ");
+    if let Some((_, error)) = unreadable.into_iter().next() {
+        return Err(match open.is_empty() {
+            true => SqlError::from(error),
+            false => SqlError::from(error).hint(format!("FOLDER chooses one of those that open: {folders}.")),
+        });
     }
-    let hint = "SHOW RESTORE POINTS FROM ARCHIVE lists what the store holds.";
-    if count == 0 {
+    let all = Vec::from_iter(&open);
+    if all.is_empty() {
         return Err(
             SqlError::unknown_database(format!("the store holds no such archive of \"{name}\"")).hint(hint)
         );
     }
+    let (current, is_latest, mut sources) =
+        (current_at(&all, target), *target == RestoreTarget::Latest, Vec::new());
+    let has_choice = !current.is_empty() && matches!(target, RestoreTarget::Latest | RestoreTarget::Time(_));
+    let meant = if has_choice { &current } else { &all };
+    for found in meant {
+        let mut until = None;
+        if all.len() > 1 {
+            let branches = backups.branches_for(&found.source, Some(&RestoreTarget::Latest)).await?;
+            until = branches.iter().find_map(|branch| branch.until());
+        }
+        sources.push((until, found));
+    }
     // One without a base backup may be the successor of the others.
-    let has_unknown_end =
-        *target == RestoreTarget::Latest && sources.iter().any(|(until, _)| until.is_none());
-    if clusters.len() > 1 || count > 1 && (has_unknown_end || matches!(target, RestoreTarget::Lsn(_))) {
+    let has_unknown_end = is_latest && sources.iter().any(|(until, _)| until.is_none());
+    let has_rivals = meant.iter().any(|found| found.description.cluster != meant[0].description.cluster);
+    if has_rivals || all.len() > 1 && (has_unknown_end || matches!(target, RestoreTarget::Lsn(_))) {
         let message = format!("the store holds several databases \"{name}\": {folders}");
         return Err(SqlError::wrong_state(message).hint(format!("Choose one with FOLDER. {hint}")));
     }
     sources.sort_by_key(|(until, _)| std::cmp::Reverse(*until));
-    Ok(sources.into_iter().map(|(_, source)| source).collect())
+    Ok(sources.into_iter().map(|(_, found)| found.source.clone()).collect())
 }

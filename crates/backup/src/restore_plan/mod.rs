@@ -4,10 +4,11 @@ mod finding;
 mod preparing;
 mod records;
 mod request;
+mod stored;
 
+pub use crate::sources::ForeignArchive;
 pub use finding::{find, wait_until_finished};
 pub use preparing::{ClusterState, FoundSource, prepare};
 pub use records::{is_dropped, no_archive, of_database, of_dropped};
-pub use request::{
-    FORMS, ForeignArchive, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, at_ms, shown,
-};
+pub use request::{FORMS, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, at_ms, shown};
+pub use stored::{StoredArchive, StoredArchives, current_at};

@@ -7,7 +7,7 @@ use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replaceme
 use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
-use quorate_model::settings::SettingGroup;
+use quorate_model::settings::{SettingGroup, TIER};
 use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
 use quorate_model::{
     CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError, lookup, postgres,
@@ -75,8 +75,11 @@ pub fn prepare(
     let is_limit = |name: &str| {
         SettingGroup::Limits.settings().any(|limit| name.strip_prefix(FACT_PREFIX) == Some(limit.name))
     };
-    let former =
-        || about.settings.clone().into_iter().filter(|(name, _)| is_same_server && !is_limit(name)).collect();
+    let is_kept = |(name, value): &(String, String)| match request.with_settings {
+        true => name.strip_prefix(FACT_PREFIX) != Some(TIER.name) || map.tier(value).is_some(),
+        false => is_same_server && !is_limit(name),
+    };
+    let former = || about.settings.clone().into_iter().filter(is_kept).collect();
     facts.extend(settings.unwrap_or_else(former));
     let as_of = found.as_of.map_or_else(|| found.end.to_string(), shown);
     let origin =
@@ -92,7 +95,9 @@ pub fn prepare(
         let what = "the roles in the data are not those of that server: they stay the database's own";
         notices.push(SqlError::warning(format!("{what}, and the passwords of the restored time log in")));
     }
-    if map.policy_over(Some(&facts), server.map(|server| server.id)).address.is_none() {
+    if !request.with_settings
+        && map.policy_over(Some(&facts), server.map(|server| server.id)).address.is_none()
+    {
         notices
             .push(SqlError::notice(format!("{target} will have no backups until an archive is set for it")));
     }

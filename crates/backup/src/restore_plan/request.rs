@@ -1,12 +1,10 @@
 //! What an operator asks of a restore.
 
-use crate::sources::SourceError;
+use crate::sources::{ForeignArchive, SourceError};
 use chrono::TimeDelta;
-use quorate_archive::keys::Keyring;
 use quorate_archive::names::{Moment, moment};
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use quorate_model::{DatabaseName, SqlError};
-use std::fmt;
 
 pub const FORMS: &str =
     "Write AS OF '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', NAME 'before_deploy' or LATEST.";
@@ -39,6 +37,8 @@ pub struct RestoreRequest {
     pub key: Option<String>,
     /// It may replace a database that is still written behind a partition.
     pub accepts_loss: bool,
+    /// The result gets all of its own settings, also in another server or cluster.
+    pub with_settings: bool,
 }
 
 impl RestoreRequest {
@@ -48,19 +48,6 @@ impl RestoreRequest {
             RestoreGoal::New(name) => name,
             _ => &self.name,
         }
-    }
-}
-
-/// An archive that is known only by its store.
-pub struct ForeignArchive {
-    pub address: String,
-    pub folder: Option<String>,
-    pub key: Option<Keyring>,
-}
-
-impl fmt::Debug for ForeignArchive {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.address)
     }
 }
 

@@ -3,10 +3,11 @@
 use super::facts::merged;
 use crate::backups::settings::{ArchiveOwner, ArchiveSetting};
 use crate::backups::{
-    ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand, MAX_ARCHIVES_OF_SERVER,
-    MAX_NAMED_POINTS, RequestedJobKind, is_same_store,
+    ArchiveContents, ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand,
+    MAX_ARCHIVES_OF_SERVER, MAX_NAMED_POINTS, RequestedJobKind, WrappedKeys, is_same_store,
 };
-use crate::{CommandError, CommandResult, DatabaseId, Facts, Feature, PartitionMap, Phase};
+use crate::{CommandError, CommandResult, DatabaseId, Facts, Feature, PartitionMap, Phase, ServerId};
+use std::collections::BTreeMap;
 
 type Applied = Result<CommandResult, CommandError>;
 
@@ -41,6 +42,10 @@ impl PartitionMap {
             BackupCommand::Undo { database, coordinator, by, now_ms } => {
                 return self.undo_restore(database, coordinator, by, now_ms);
             }
+            BackupCommand::Adopt { server, name, place, contents, now_ms } => {
+                self.adopt_archive((server, name), place, contents, now_ms)
+            }
+            BackupCommand::Rekey(pairs) => self.rekey_archives(&pairs.into_iter().collect()),
         }
         Ok(CommandResult::Done)
     }
@@ -62,6 +67,38 @@ impl PartitionMap {
                 let id = found.ok_or_else(|| CommandError::NoSuchDatabase(format!("{server}.{name}")))?;
                 self.set_database_facts(id, change)
             }
+        }
+    }
+
+    fn adopt_archive(
+        &mut self,
+        (server, name): (String, String),
+        place: ArchivePlace,
+        contents: Option<ArchiveContents>,
+        now_ms: u64,
+    ) {
+        if self.backups.all().any(|record| record.place.folder == place.folder) {
+            return;
+        }
+        let known = self.server_named(&server).map(|server| server.id);
+        let policy = self.policy_over(None, known);
+        let until_ms = now_ms.saturating_add(policy.keep_ms).saturating_add(policy.grace_ms);
+        // No database has this id, so none will ever write to it.
+        let id = ArchiveId { database: DatabaseId(self.next_id()), number: self.next_id() };
+        let server_id = known.unwrap_or_else(|| ServerId(self.next_id()));
+        let life = ArchiveLife::Ended { at_ms: now_ms, until_ms, unfinished: None };
+        let record = ArchiveRecord::new(id, (server_id, server), name, place, uuid::Uuid::nil());
+        self.backups.archives.insert(id, ArchiveRecord { life, contents, ..record }.into());
+    }
+
+    fn rekey_archives(&mut self, new: &BTreeMap<WrappedKeys, WrappedKeys>) {
+        let new_of = |place: &ArchivePlace| new.get(place.keys.as_ref()?).cloned();
+        let changes = self.backups.all().filter_map(|record| Some((record.id, new_of(&record.place)?)));
+        for (id, keys) in Vec::from_iter(changes) {
+            self.archive_mut(id).into_iter().for_each(|record| record.place.keys = Some(keys.clone()));
+        }
+        for restore in self.backups.restores.values_mut() {
+            restore.source.keys = new_of(&restore.source).or(restore.source.keys.take());
         }
     }
 
@@ -129,22 +166,9 @@ impl PartitionMap {
         if let Some(former) = former {
             self.archive_mut(former)?.life = ArchiveLife::Written;
         } else if let Some((place, unique)) = new {
-            let record = ArchiveRecord {
-                id: ArchiveId { database: id, number: self.next_id() },
-                server_id,
-                server: self.servers.get(&server_id).map(|server| server.name.clone()).unwrap_or_default(),
-                name,
-                place,
-                unique,
-                life: ArchiveLife::Written,
-                contents: None,
-                proof: None,
-                base_errand: Default::default(),
-                proof_errand: Default::default(),
-                is_failing: false,
-                points: Vec::new(),
-                facts: Facts::new(),
-            };
+            let server = self.servers.get(&server_id).map(|server| server.name.clone()).unwrap_or_default();
+            let id = ArchiveId { database: id, number: self.next_id() };
+            let record = ArchiveRecord::new(id, (server_id, server), name, place, unique);
             self.backups.archives.insert(record.id, record.into());
         }
         Ok(())
@@ -208,6 +232,31 @@ impl PartitionMap {
 }
 
 impl ArchiveRecord {
+    fn new(
+        id: ArchiveId,
+        (server_id, server): (ServerId, String),
+        name: String,
+        place: ArchivePlace,
+        unique: uuid::Uuid,
+    ) -> ArchiveRecord {
+        ArchiveRecord {
+            id,
+            server_id,
+            server,
+            name,
+            place,
+            unique,
+            life: ArchiveLife::Written,
+            contents: None,
+            proof: None,
+            base_errand: Default::default(),
+            proof_errand: Default::default(),
+            is_failing: false,
+            points: Vec::new(),
+            facts: Facts::new(),
+        }
+    }
+
     fn job_mut(&mut self, kind: RequestedJobKind) -> &mut crate::backups::RequestedJob {
         match kind {
             RequestedJobKind::Base => &mut self.base_errand,

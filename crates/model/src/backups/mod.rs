@@ -51,7 +51,7 @@ pub struct ArchiveId {
 }
 
 /// A database's keys, encrypted to the cluster's key. `Debug` does not show them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WrappedKeys(pub Vec<u8>);
 
 impl fmt::Debug for WrappedKeys {
@@ -271,6 +271,16 @@ pub enum BackupCommand {
         by: String,
         now_ms: u64,
     },
+    /// Keeps a lost cluster's archive like that of a database that is dropped now. Since 0.9, like the next.
+    Adopt {
+        server: String,
+        name: String,
+        place: ArchivePlace,
+        contents: Option<ArchiveContents>,
+        now_ms: u64,
+    },
+    /// Replaces the first keys of each pair by the second, in archives and in restores.
+    Rekey(Vec<(WrappedKeys, WrappedKeys)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -356,7 +366,7 @@ fn absence(fact: &str, value: &str) -> Option<std::ops::Range<u64>> {
 pub fn is_same_store(one: &str, other: &str) -> bool {
     let place = |address: &str| {
         let is_of_access = |part: &&str| {
-            ["credentials=", "conditional=", "region="]
+            ["credentials=", "conditional=", "region=", "style=", "kms_key=", "storage_class="]
                 .iter()
                 .any(|name| part.to_lowercase().starts_with(name))
         };

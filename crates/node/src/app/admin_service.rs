@@ -1,7 +1,7 @@
 //! The daemon's implementation of [`AdminContext`].
 
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
-use crate::admin::context::{AdminContext, PoolView, RingRow};
+use crate::admin::context::{AdminContext, PoolView, RingRow, Rotation};
 use crate::config::Config;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
@@ -30,7 +30,7 @@ use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// SHOW omits reports that take longer.
 const REPORTS_DEADLINE: Duration = Duration::from_millis(500);
@@ -132,6 +132,14 @@ impl AdminContext for AdminService {
         let mut nodes = key_holders(&self.link, &self.map);
         nodes.retain(|node| !self.ring.is_suspect(*node));
         self.link.signers(&nodes).await
+    }
+
+    async fn rotate(
+        &self,
+        what: Rotation,
+        notices: &mpsc::Sender<SqlError>,
+    ) -> Result<Option<String>, SqlError> {
+        super::rotation::run(self, (&self.peers, key_holders(&self.link, &self.map)), what, notices).await
     }
 
     fn generate_token(&self) -> JoinToken {

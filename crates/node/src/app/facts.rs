@@ -3,12 +3,11 @@
 use super::NodeSettings;
 use crate::config::Config;
 use crate::isolation;
-use quorate_admin::checks::KEY_FACT;
+use crate::rotation::NodeSecrets;
 use quorate_model::access::TLS_SETTING;
 use quorate_model::{Command, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
-use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +21,7 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
     facts.extend(postgres.offers());
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
-    let digest = fingerprint(&[b"cluster key", &plan.cluster_key[..]].concat());
-    facts.insert(KEY_FACT.to_owned(), digest[..4].iter().map(|byte| format!("{byte:02x}")).collect());
+    facts.extend(plan.secrets.facts());
     let is_exposed = [config.listen.client, config.listen.admin].iter().any(|port| !port.ip().is_loopback());
     let of_isolation = [
         (isolation::FAULTY_POSTGRES_FACT, isolation::faulty_postgres(postgres.versions())),
@@ -68,24 +66,35 @@ pub(super) async fn register(
     map: &MapHandle,
     node: NodeId,
     facts: Facts,
-    postgres: Arc<Postgres>,
+    sources: (Arc<Postgres>, Arc<NodeSecrets>),
     stop: &CancellationToken,
 ) {
     let mut with_facts = PartitionMap::clone(&map.last_known());
     with_facts.node_facts.insert(node, facts.clone());
     isolation::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
     stop.run_until_cancelled(propose(map.clone(), node, facts.clone())).await;
-    tokio::spawn(stop.clone().run_until_cancelled_owned(follow_offers(map.clone(), node, facts, postgres)));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(follow(map.clone(), node, facts, sources)));
 }
 
-/// An extension or a locale that is installed needs no restart.
-async fn follow_offers(map: MapHandle, node: NodeId, mut facts: Facts, postgres: Arc<Postgres>) {
+/// Neither an extension or a locale that is installed, nor a new secret needs a restart.
+async fn follow(
+    map: MapHandle,
+    node: NodeId,
+    mut facts: Facts,
+    (postgres, secrets): (Arc<Postgres>, Arc<NodeSecrets>),
+) {
+    let (mut keys, mut password) = (secrets.cluster_keys.subscribe(), secrets.admin_password.subscribe());
     loop {
-        tokio::time::sleep(OFFERS_PAUSE).await;
+        tokio::select! {
+            () = tokio::time::sleep(OFFERS_PAUSE) => {}
+            _ = keys.changed() => {}
+            _ = password.changed() => {}
+        }
         let postgres = postgres.clone();
-        let offers = tokio::task::spawn_blocking(move || postgres.offers()).await.unwrap_or_default();
-        if offers.iter().any(|(name, value)| facts.get(name) != Some(value)) {
-            facts.extend(offers);
+        let mut now = tokio::task::spawn_blocking(move || postgres.offers()).await.unwrap_or_default();
+        now.extend(secrets.facts());
+        if now.iter().any(|(name, value)| facts.get(name) != Some(value)) {
+            facts.extend(now);
             propose(map.clone(), node, facts.clone()).await;
         }
     }

@@ -46,7 +46,7 @@ impl FirstDatabase {
     /// whether the cluster has ever had anything else.
     pub async fn create(self, context: Arc<dyn AdminContext>) {
         let executor = Executor::of_daemon(context.clone());
-        let caller = AdminCaller { name: "--create-database".to_owned(), address: None, verifier: None };
+        let caller = AdminCaller::trusted("--create-database".to_owned());
         let mut told = String::new();
         loop {
             if context.read_barrier().await.is_ok() {

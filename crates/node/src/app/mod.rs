@@ -10,6 +10,7 @@ mod handover;
 mod inspector;
 mod majors;
 mod requests;
+mod rotation;
 mod run;
 mod secrets;
 mod settings;
@@ -34,6 +35,7 @@ use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
 use crate::enrolment::standing::{self, Standing};
 use crate::governor::{self, Condition, GovernorParts};
+use crate::rotation::NodeSecrets;
 use crate::watchdog::Watchdog;
 use quorate_backup::BackupParts;
 use quorate_clock::unix_ms;
@@ -63,7 +65,7 @@ pub struct NodeSettings {
     pub peer_listen: SocketAddr,
     pub client_listen: SocketAddr,
     pub tls_dir: PathBuf,
-    pub cluster_key: [u8; 32],
+    pub secrets: Arc<NodeSecrets>,
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub pg_bin: Option<PathBuf>,
@@ -187,18 +189,20 @@ pub async fn open(
     });
 
     let leases = Arc::new(LeaseBridge::default());
+    let cluster_keys = plan.secrets.cluster_keys.borrow().clone();
     let ring_config = RingConfig {
         node,
         listen: plan.peer_listen,
         // The directory adds the others.
         peers: [(node, plan.peer_listen)].into(),
-        key: plan.cluster_key,
+        key: cluster_keys[0],
         heartbeat: Duration::from_millis(50),
         suspect_after: plan.suspect_after,
         lease: plan.lease,
         lease_renew: Duration::from_millis(75),
     };
     let (ring, ring_events) = Ring::start(ring_config, leases.clone(), stop).await?;
+    ring.set_keys(&cluster_keys);
     directory.attach(ring.clone());
     ring.runtime().into_iter().for_each(|runtime| plan.watchdog.watch("ring", runtime));
 
@@ -267,7 +271,7 @@ impl App {
             agent: agent.clone(),
             disks: plan.disks.clone(),
             replicas_dir: plan.data_dir.join("replicas"),
-            cluster_key: plan.cluster_key,
+            cluster_keys: plan.secrets.cluster_keys.subscribe(),
             environment: environment.collect(),
         };
         let backups = quorate_backup::start(backed_up, &stop)?;
@@ -290,7 +294,7 @@ impl App {
         if is_new {
             facts::require_tls_of_new_cluster(map, &stop).await;
         }
-        facts::register(map, node, facts, postgres, &stop).await;
+        facts::register(map, node, facts, (postgres, plan.secrets), &stop).await;
         tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(
             map.clone(),
             node,

@@ -12,6 +12,8 @@ use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
 use crate::metrics::{DatabaseMetrics, MetricsPage};
 use crate::restart::Restarter;
+use crate::rotation::NodeSecrets;
+use crate::rotation::steps::SecretUsers;
 use crate::watchdog::Watchdog;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
@@ -23,7 +25,7 @@ use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::instance::InstanceLimits;
-use quorate_transport::{CERTIFICATE_FILE, KEY_FILE};
+use quorate_transport::{CERTIFICATE_FILE, KEY_FILE, authority};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -75,11 +77,10 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     tokio::spawn(http::serve(bind(config.listen.http, "http").await?, health, stop.clone()));
     tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
     let admin = bind(config.listen.admin, "admin").await?;
-    let verifier = scram::ScramVerifier::parse(&scram::verifier(&config.admin_password()?));
-    let login = AdminLogin {
-        user: config.admin.user.clone(),
-        verifier: verifier.context("not a SCRAM-SHA-256 verifier")?,
-    };
+    let secrets = NodeSecrets::read(&config)?;
+    let mut password = secrets.admin_password.subscribe();
+    let first_login = login(&config.admin.user, &password.borrow_and_update())?;
+    authority::finish_replacement(&config.tls_dir)?;
 
     // The pid file is informational, so a full disk must not prevent startup.
     if let Err(error) =
@@ -87,7 +88,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let plan = plan(&config, disks.clone(), condition, watchdog)?;
+    let plan = plan(&config, secrets.clone(), disks.clone(), condition, watchdog)?;
     let door = plan.door.clone();
     let tls = door.tls.clone();
     let (app, unserved) =
@@ -96,7 +97,18 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
             _ => error,
         })?;
     let operator = app.operator.clone();
-    let server = AdminServer::new(operator.clone(), login, door);
+    let server = AdminServer::new(operator.clone(), first_login, door);
+    let (user, of_server) = (config.admin.user.clone(), server.clone());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        while password.changed().await.is_ok() {
+            login(&user, &password.borrow_and_update())
+                .into_iter()
+                .for_each(|login| of_server.set_login(login));
+        }
+    }));
+    tokio::spawn(
+        stop.clone().run_until_cancelled_owned(secrets.clone().follow_password_file(operator.config.clone())),
+    );
     tokio::spawn(serve_admin(
         server,
         admin,
@@ -114,7 +126,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let postgres = restarter.postgres.clone();
     let inspector =
         Inspector { operator: operator.clone(), disks, metrics: metrics.clone(), started, postgres };
-    requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector));
+    let (identity, ring) = (operator.link.identity.clone(), operator.ring.clone());
+    let users = SecretUsers { config: operator.config.clone(), secrets, identity, ring };
+    requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector), users);
     tokio::spawn(service_manager::follow(readiness.subscribe(), restarter.clone()));
     let removed = operator.link.directory.removed.clone();
     let (on_removal, stop_all) = (removed.clone().cancelled_owned(), stop.clone());
@@ -276,8 +290,15 @@ fn client_tls(config: &Config) -> anyhow::Result<Arc<ClientTls>> {
         .map_err(|error| Unstartable(format!("tls.certificate and tls.key: {error}")).into())
 }
 
+fn login(user: &str, password: &str) -> anyhow::Result<AdminLogin> {
+    let verifier =
+        scram::ScramVerifier::parse(&scram::verifier(password)).context("not a SCRAM-SHA-256 verifier")?;
+    Ok(AdminLogin { user: user.to_owned(), verifier })
+}
+
 fn plan(
     config: &Config,
+    secrets: Arc<NodeSecrets>,
     disks: Arc<DiskMonitor>,
     condition: watch::Sender<Condition>,
     watchdog: Arc<Watchdog>,
@@ -296,7 +317,7 @@ fn plan(
         peer_listen: listen.peer,
         client_listen: listen.client,
         tls_dir: config.tls_dir.clone(),
-        cluster_key: config.cluster_key()?,
+        secrets,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         pg_bin: config.pg_bin.clone(),

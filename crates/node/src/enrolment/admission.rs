@@ -141,7 +141,7 @@ impl Admission {
         };
         let authorities = std::fs::read_to_string(self.config.tls_dir.join(CA_FILE));
         let authorities = authorities.map_err(|error| unreadable(error.into()))?;
-        let cluster_key = self.config.cluster_key().map_err(unreadable)?;
+        let cluster_key = self.config.cluster_keys().map_err(unreadable)?;
         let admin_password = self.config.admin_password().map_err(unreadable)?;
 
         // Files may name nodes that the map does not know.
@@ -173,7 +173,7 @@ impl Admission {
             certificate: certificate
                 .ok_or_else(|| Unfinished("no node has signed the certificate".to_owned()))?,
             authorities,
-            cluster_key: crate::config::hex(cluster_key),
+            cluster_key: crate::config::cluster_keys_text(&cluster_key),
             admin_user: self.config.admin.user.clone(),
             admin_password,
         })))

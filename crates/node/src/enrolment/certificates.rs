@@ -9,7 +9,6 @@ use quorate_clock::unix_ms;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_proxy::ClientTls;
-use quorate_transport::CERTIFICATE_FILE;
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
 use quorate_transport::certificate::CertificateFacts;
 use quorate_transport::files::Secrecy;
@@ -145,7 +144,9 @@ impl CertificateKeeper {
             "no node that has the authority's key answers; hint: start the map's voters, or, if the authority is \
              your own, replace node.pem in tls_dir",
         )?;
-        self.write(CERTIFICATE_FILE, pem, Secrecy::Public).await
+        let directory = self.tls_dir.clone();
+        Ok(tokio::task::spawn_blocking(move || authority::replace_certificate(&directory, &pem, None))
+            .await??)
     }
 
     /// Strangers reach the ports of clients and operators, so those get a key that opens nothing between nodes. It lives in

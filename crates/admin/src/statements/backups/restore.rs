@@ -2,17 +2,20 @@
 
 mod syntax;
 
+use super::restored_settings;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use crate::statements::alter::OwnerName;
 use crate::statements::{StatementSpec, set_aside};
 use quorate_archive::planner::RestoreTarget;
-use quorate_backup::USUAL_REPLAY_RATE;
 use quorate_backup::restore_plan::{
     self, ClusterState, FoundSource, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, shown,
 };
+use quorate_backup::{USUAL_COPY_RATE, USUAL_REPLAY_RATE};
 use quorate_fleet::Layout;
 use quorate_model::backups::{NewRestore, REPLACED, RESTORED_FROM};
+use quorate_model::settings::SettingGroup;
 use quorate_model::{
     BackupCommand, Command, CommandError, CommandResult, DatabaseName, OperationKind, SqlError, lookup,
 };
@@ -83,18 +86,24 @@ const EXPLAIN_COLUMNS: &[Column] = &[
     text("nodes", "Where it would be placed, the primary first."),
 ];
 
-/// Bytes a second for the files of a base backup, from a store and from node to node.
-const USUAL_COPY_RATE: f64 = 150e6;
 /// Starts, the first barrier, and the entries of the map.
 const FIXED_S: f64 = 2.0;
 
 pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> Arc<dyn AdminStatement> {
     let (origin, goal, point) =
         (RestoreOrigin::Named, RestoreGoal::Recovery, RestorePoint::At(RestoreTarget::Latest));
-    Arc::new(RunRestore(RestoreRequest { name, origin, goal, point, key, accepts_loss: true }))
+    Arc::new(RunRestore(RestoreRequest {
+        name,
+        origin,
+        goal,
+        point,
+        key,
+        accepts_loss: true,
+        with_settings: false,
+    }))
 }
 
-async fn prepare(
+pub(super) async fn prepare(
     session: &StatementContext,
     request: &RestoreRequest,
 ) -> Result<(NewRestore, FoundSource), SqlError> {
@@ -136,7 +145,8 @@ impl AdminStatement for RunRestore {
                 .operation_started(tag, CommandResult::Operation { id: known.id, database: known.database })
                 .await;
         }
-        let (command, _) = prepare(session, request).await?;
+        let (command, source) = prepare(session, request).await?;
+        let creates_server = command.former_server.is_some();
         let mut notices =
             vec![format!("restoring {}", command.facts.get(RESTORED_FROM).map_or("", String::as_str))];
         if let Some(server) = command.former_server.as_ref().map(|former| &former.server) {
@@ -152,6 +162,10 @@ impl AdminStatement for RunRestore {
         let applied = session.propose_once(request.key.as_ref(), command).await?;
         for notice in notices {
             session.notice(notice).await;
+        }
+        if let Some(inherited) = source.description.inherited.filter(|_| creates_server) {
+            let owner = OwnerName::Server(target.server.clone());
+            restored_settings::apply(session, &owner, &inherited.server, Some(SettingGroup::Access)).await;
         }
         session.operation_started(tag, applied).await
     }
@@ -183,9 +197,9 @@ impl AdminStatement for ExplainRestore {
         let replay_rate = proof.and_then(|proof| proof.replay_rate).unwrap_or(USUAL_REPLAY_RATE) as f64;
         // A proof's time includes its replay, so this errs on the slow side.
         let measured = proof.map(|proof| proof.bytes as f64 * 1_000.0 / proof.restore_ms.max(1) as f64);
-        let fetch_s = base_bytes as f64 / measured.unwrap_or(USUAL_COPY_RATE).max(1.0);
+        let fetch_s = base_bytes as f64 / measured.unwrap_or(USUAL_COPY_RATE as f64).max(1.0);
         let seconds =
-            FIXED_S + fetch_s + log_bytes as f64 / replay_rate + base_bytes as f64 / USUAL_COPY_RATE;
+            FIXED_S + fetch_s + log_bytes as f64 / replay_rate + base_bytes as f64 / USUAL_COPY_RATE as f64;
         let row = vec![
             found.source.place.folder.as_str().into(),
             found.as_of.map(shown).into(),

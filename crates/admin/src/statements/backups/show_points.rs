@@ -6,10 +6,10 @@ use crate::result::{Column, ResultRow, ResultValue, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::StatementSpec;
 use quorate_backup::restore_plan::{
-    ForeignArchive, at_ms, is_dropped, no_archive, of_database, of_dropped, shown,
+    ForeignArchive, StoredArchive, at_ms, is_dropped, no_archive, of_database, of_dropped, shown,
 };
 use quorate_backup::{ArchiveSource, Backups, SourceBranch, windows};
-use quorate_model::backups::NamedPoint;
+use quorate_model::backups::{ArchiveLife, NamedPoint};
 use quorate_model::{DatabaseName, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 
@@ -49,7 +49,16 @@ const COLUMNS: &[Column] = &[
     text("name", "Of a point."),
     text("folder", "The archive, as in `SHOW BACKUPS`."),
     text("branch", "Each forced recovery begins one."),
+    text("cluster", "With `FROM ARCHIVE`, the id of the cluster that has written it."),
+    text("ended", "When its database was dropped or replaced, or went on in another archive."),
 ];
+
+struct Listed {
+    source: ArchiveSource,
+    points: Vec<NamedPoint>,
+    cluster: Option<String>,
+    ended_ms: Option<u64>,
+}
 
 #[derive(Debug)]
 struct ShowPoints {
@@ -69,16 +78,14 @@ impl AdminStatement for ShowPoints {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, backups, mut rows) = (session.fresh_map().await, source::backups(session)?, Vec::new());
+        let (map, backups, mut rows) = (session.fresh_map().await, session.backups()?, Vec::new());
         let sources = match &self.foreign {
             Some(foreign) => self.in_store(session, &backups, foreign).await?,
             None => self.in_map(&map, &backups).await?,
         };
-        for (source, points) in &sources {
+        for listed @ Listed { source, .. } in &sources {
             match backups.branches(source).await {
-                Ok(branches) => {
-                    branches.iter().rev().for_each(|branch| rows.extend(rows_of(source, branch, points)))
-                }
+                Ok(branches) => branches.iter().rev().for_each(|branch| rows.extend(rows_of(listed, branch))),
                 Err(error) if sources.len() == 1 => return Err(error.into()),
                 Err(error) => session.warn(format!("{} is left out: {error}", source.place.folder)).await,
             }
@@ -88,11 +95,7 @@ impl AdminStatement for ShowPoints {
 }
 
 impl ShowPoints {
-    async fn in_map(
-        &self,
-        map: &PartitionMap,
-        backups: &Backups,
-    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, SqlError> {
+    async fn in_map(&self, map: &PartitionMap, backups: &Backups) -> Result<Vec<Listed>, SqlError> {
         let mut records = Vec::from_iter(map.backups.all().filter(|record| !record.is_deleting()));
         if let Some(name) = &self.name {
             let database = map.database_named(&name.server, &name.database);
@@ -114,7 +117,10 @@ impl ShowPoints {
         let named = |record: &quorate_model::backups::ArchiveRecord| {
             let database = map.databases.get(&record.id.database).filter(|_| !is_dropped(map, record));
             let name = database.map_or(&record.name, |database| &database.name).clone();
-            (ArchiveSource { name, ..ArchiveSource::of(record) }, record.points.clone())
+            let ended_ms =
+                if let ArchiveLife::Ended { at_ms, .. } = record.life { Some(at_ms) } else { None };
+            let source = ArchiveSource { name, ..ArchiveSource::of(record) };
+            Listed { source, points: record.points.clone(), cluster: None, ended_ms }
         };
         Ok(records.into_iter().map(named).collect())
     }
@@ -124,16 +130,19 @@ impl ShowPoints {
         session: &StatementContext,
         backups: &Backups,
         foreign: &ForeignArchive,
-    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, SqlError> {
-        let (named, mut sources) =
-            (self.name.as_ref().map(|name| (&*name.server, &*name.database)), Vec::new());
-        for (folder, found) in backups.discover(&foreign.address, named, foreign.key.as_ref()).await? {
-            match found {
-                _ if foreign.folder.as_ref().is_some_and(|wanted| *wanted != folder) => {}
-                Ok(source) => sources.push((source, Vec::new())),
-                Err(error) => session.warn(format!("{folder} is left out: {error}")).await,
-            }
+    ) -> Result<Vec<Listed>, SqlError> {
+        let (server, database) = self.name.as_ref().map(|name| (&*name.server, &*name.database)).unzip();
+        let stored = backups.stored(foreign, server, database).await?;
+        for (folder, error) in stored.unreadable {
+            session.warn(format!("{folder} is left out: {error}")).await;
         }
+        let sources =
+            Vec::from_iter(stored.open.into_iter().map(|StoredArchive { source, description }| Listed {
+                source,
+                points: Vec::new(),
+                cluster: Some(description.cluster),
+                ended_ms: description.ended_ms,
+            }));
         if sources.is_empty() {
             session
                 .notice("no archive that can be read was found; give the address as it was set".to_owned())
@@ -143,10 +152,12 @@ impl ShowPoints {
     }
 }
 
-fn rows_of(source: &ArchiveSource, branch: &SourceBranch, points: &[NamedPoint]) -> Vec<ResultRow> {
+fn rows_of(Listed { source, points, cluster, ended_ms }: &Listed, branch: &SourceBranch) -> Vec<ResultRow> {
     let row = |kind: &str, values: [ResultValue; 7]| {
         let names = [&*source.server, &source.name, kind].map(Into::into);
-        names.into_iter().chain(values).chain([&*source.place.folder, &branch.name].map(Into::into)).collect()
+        let place = [&*source.place.folder, &branch.name].map(Into::into);
+        let origin = [cluster.clone(), ended_ms.map(|ms| shown(at_ms(ms)))].map(Into::into);
+        names.into_iter().chain(values).chain(place).chain(origin).collect()
     };
     let mut rows = Vec::new();
     for window in windows(&branch.catalogue) {

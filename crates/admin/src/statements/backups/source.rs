@@ -6,20 +6,18 @@ use quorate_archive::error::ArchiveError;
 use quorate_archive::keys::Keyring;
 use quorate_archive::store::address::StoreAddress;
 use quorate_backup::Backups;
-use quorate_backup::restore_plan::{ForeignArchive, no_archive, wait_until_finished};
+use quorate_backup::restore_plan::{
+    ForeignArchive, StoredArchive, StoredArchives, no_archive, wait_until_finished,
+};
 use quorate_model::backups::ArchiveRecord;
 use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{Database, DatabaseId, PartitionMap, SqlError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub async fn current(session: &StatementContext) -> Result<(Arc<PartitionMap>, Backups), SqlError> {
     let map = session.current_map().await?;
-    Ok((map, backups(session)?))
-}
-
-pub fn backups(session: &StatementContext) -> Result<Backups, SqlError> {
-    let starting = || SqlError::unavailable("this node is starting").hint("Try again, or ask another node.");
-    session.context.backups().ok_or_else(starting)
+    Ok((map, session.backups()?))
 }
 
 pub fn written<'m>(map: &'m PartitionMap, database: &Database) -> Result<&'m ArchiveRecord, SqlError> {
@@ -53,16 +51,46 @@ pub async fn warn_of_unstored(session: &StatementContext, logs: Vec<UnstoredLog>
     }
 }
 
+/// The archives of a store that can be opened. Warns of the others, and fails if there are no more or the store does.
+pub async fn stored(
+    session: &StatementContext,
+    backups: &Backups,
+    archive: &ForeignArchive,
+    server: Option<&str>,
+) -> Result<Vec<StoredArchive>, SqlError> {
+    let StoredArchives { open, unreadable } = backups.stored(archive, server, None).await?;
+    for (folder, error) in unreadable {
+        if open.is_empty() || matches!(error, ArchiveError::Store { .. }) {
+            return Err(error.into());
+        }
+        session.warn(format!("{folder} is left out: {error}")).await;
+    }
+    Ok(open)
+}
+
+pub fn check_one_cluster<'a>(archives: impl Iterator<Item = &'a StoredArchive>) -> Result<(), SqlError> {
+    let clusters = BTreeSet::from_iter(archives.map(|archive| archive.description.cluster.as_str()));
+    if clusters.len() < 2 {
+        return Ok(());
+    }
+    let message =
+        format!("the store holds archives of several clusters: {}", Vec::from_iter(clusters).join(", "));
+    Err(SqlError::wrong_state(message).hint(
+        "Choose one with CLUSTER 'id' after the address. SHOW RESTORE POINTS FROM ARCHIVE lists their times.",
+    ))
+}
+
 pub fn read_address(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
     let (at, text) = (cursor.at(), cursor.text("the archive's address, in quotes")?);
     text.parse::<StoreAddress>().map_err(|error| SqlError::invalid_value(error.to_string()).at(at))?;
     Ok(text.trim().to_owned())
 }
 
-/// Reads what follows `FROM`: `ARCHIVE 'address' [FOLDER 'folder'] [RECOVERY KEY 'secret']`.
+/// Reads what follows `FROM`: `ARCHIVE 'address' [FOLDER 'folder'] [CLUSTER 'id'] [RECOVERY KEY 'secret']`.
 pub fn read_foreign(cursor: &mut TokenCursor<'_>) -> Result<ForeignArchive, SqlError> {
     cursor.keyword("ARCHIVE")?;
-    let mut archive = ForeignArchive { address: read_address(cursor)?, folder: None, key: None };
+    let mut archive =
+        ForeignArchive { address: read_address(cursor)?, cluster: None, folder: None, key: None };
     while read_foreign_option(&mut archive, cursor)? {}
     Ok(archive)
 }
@@ -74,6 +102,9 @@ pub fn read_foreign_option(
 ) -> Result<bool, SqlError> {
     if cursor.accept("FOLDER") {
         archive.folder = Some(cursor.text("a folder of SHOW RESTORE POINTS, in quotes")?);
+    } else if cursor.accept("CLUSTER") {
+        archive.cluster =
+            Some(cursor.text("a cluster of SHOW RESTORE POINTS, in quotes")?.trim().to_lowercase());
     } else if cursor.accept("RECOVERY") {
         cursor.keyword("KEY")?;
         let (at, text) = (cursor.at(), cursor.text("the content of the key's file, in quotes")?);

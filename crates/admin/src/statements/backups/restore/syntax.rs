@@ -53,5 +53,6 @@ pub fn read_request(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<Re
         point: point.unwrap_or(RestorePoint::At(RestoreTarget::Latest)),
         key,
         accepts_loss,
+        with_settings: false,
     })
 }

@@ -1,0 +1,64 @@
+//! Sets again what an archive says of its cluster, tiers and server. What this cluster has set stays.
+
+use crate::statement::{AdminStatement, StatementContext};
+use crate::statements::alter::{AlterSettings, OwnerName};
+use quorate_backup::{InheritedSettings, OwnSettings};
+use quorate_model::Command;
+use quorate_model::backups::is_same_store;
+use quorate_model::parameters::ParameterChanges;
+use quorate_model::settings::{ARCHIVE, FAILOVER, SettingGroup};
+
+/// The way to the store that has just worked replaces the lost cluster's.
+pub fn with_address(own: &OwnSettings, address: &str) -> OwnSettings {
+    let mut own = own.clone();
+    if let Some(former) = own.settings.get_mut(ARCHIVE.name).filter(|former| is_same_store(former, address)) {
+        address.clone_into(former);
+    }
+    own
+}
+
+pub async fn create_tiers(session: &StatementContext, inherited: &InheritedSettings) {
+    for (name, own) in inherited.tiers.iter().filter(|(name, _)| session.context.map().tier(name).is_none()) {
+        match session.propose(Command::CreateTier { name: name.clone(), values: Default::default() }).await {
+            Ok(_) => apply(session, &OwnerName::Tier(name.clone()), own, None).await,
+            Err(error) => session.warn(format!("tier {name} is not restored: {}", error.message)).await,
+        }
+    }
+}
+
+/// With a group, only its settings and no parameters. Each is checked as `ALTER` does, and one that is refused is told.
+pub async fn apply(
+    session: &StatementContext,
+    name: &OwnerName,
+    own: &OwnSettings,
+    group: Option<SettingGroup>,
+) {
+    let map = session.fresh_map().await;
+    let Ok(owner) = name.find(&map) else { return };
+    // A suspension was for the lost cluster's maintenance.
+    let settings = owner
+        .scope()
+        .settings()
+        .filter(|setting| **setting != FAILOVER && group.is_none_or(|group| setting.group == group));
+    let mut due = Vec::from_iter(settings.filter_map(|setting| {
+        let (value, here) = (own.settings.get(setting.name)?, map.own_setting(owner, setting));
+        let is_open = here.is_none_or(|here| here == setting.default && here != *value);
+        is_open.then(|| (setting.name, vec![(setting, Some(value.clone()))], ParameterChanges::new()))
+    }));
+    // After its recovery key, or the first backups would not be encrypted.
+    due.sort_by_key(|(what, ..)| *what == ARCHIVE.name);
+    let set_here = map.own_parameters(owner);
+    let parameters =
+        own.parameters.iter().filter(|(name, _)| group.is_none() && !set_here.contains_key(*name));
+    due.extend(
+        parameters
+            .map(|(name, value)| (name.as_str(), Vec::new(), [(name.clone(), Some(value.clone()))].into())),
+    );
+    for (what, changes, parameters) in due {
+        let alter = AlterSettings { owner: name.clone(), changes, parameters, is_all: false };
+        if let Err(error) = alter.run(&session.muted()).await {
+            let scope = owner.scope().name();
+            session.warn(format!("the {scope}'s {what} is not restored: {}", error.message)).await;
+        }
+    }
+}

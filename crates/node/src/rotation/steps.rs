@@ -1,0 +1,147 @@
+//! One node's part in a rotation. Each step is in its files before it answers. Since 0.9. Secrets are in the messages, so
+//! nothing here implements `Debug`.
+
+use super::NodeSecrets;
+use crate::config::{Config, cluster_keys_text};
+use anyhow::{Context, ensure};
+use quorate_model::roster::Fingerprint;
+use quorate_ring::Ring;
+use quorate_transport::authority::{self, Authority, CA_KEY_FILE, NodeKey};
+use quorate_transport::files::{self, Secrecy};
+use quorate_transport::{CA_FILE, Identity};
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+
+/// A prepared CA's certificate and key, at the node that leads its rotation.
+pub const NEXT_CA_FILE: &str = "ca.next";
+const SUPERSEDED: &str = "it has restarted, or another rotation has begun";
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum SecretFile {
+    ClusterKey,
+    Ca,
+    Password,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum SecretStep {
+    /// Whether the file can be replaced.
+    Check(SecretFile),
+    AcceptKey([u8; 32]),
+    UseKey([u8; 32]),
+    KeepOnlyKey([u8; 32]),
+    /// Also makes the key for the node's next certificate.
+    TrustCa(String),
+    /// `None` for a node that is not to hold it.
+    SetCaKey(Option<String>),
+    UseCertificate(String),
+    KeepOnlyCa(String, Fingerprint),
+    SetPassword(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SecretsStatus {
+    /// The CA of its certificate.
+    pub authority: Fingerprint,
+    pub has_next_ca: bool,
+    pub cluster_keys: Vec<[u8; 32]>,
+    /// What its next certificate needs.
+    pub next_public_key: Vec<u8>,
+    pub hosts: Vec<String>,
+    pub lifetime_s: u64,
+}
+
+fn replace(path: &Path, content: &str) -> anyhow::Result<()> {
+    files::replace(path, content.as_bytes(), Secrecy::Secret)
+        .with_context(|| format!("{} cannot be replaced", path.display()))
+}
+
+/// The parts of a node that use its secrets.
+#[derive(Clone)]
+pub struct SecretUsers {
+    pub config: Arc<Config>,
+    pub secrets: Arc<NodeSecrets>,
+    pub identity: Arc<Identity>,
+    pub ring: Ring,
+}
+
+/// Blocking.
+pub fn carry_out(
+    SecretUsers { config, secrets, identity, ring }: &SecretUsers,
+    step: SecretStep,
+) -> anyhow::Result<SecretsStatus> {
+    let (tls_dir, mut pending) =
+        (&config.tls_dir, secrets.pending.lock().unwrap_or_else(PoisonError::into_inner));
+    let keys = secrets.cluster_keys.borrow().clone();
+    let others = |key| keys.iter().copied().filter(move |other| *other != key);
+    let set_keys = |keys: Vec<[u8; 32]>| {
+        replace(&config.cluster_key_file, &cluster_keys_text(&keys))?;
+        ring.set_keys(&keys);
+        secrets.cluster_keys.send_replace(keys);
+        anyhow::Ok(())
+    };
+    match step {
+        SecretStep::Check(file) => {
+            let path = match file {
+                SecretFile::ClusterKey => config.cluster_key_file.clone(),
+                SecretFile::Ca => tls_dir.join(CA_FILE),
+                SecretFile::Password => config.admin.password_file.clone(),
+            };
+            let secrecy = if matches!(file, SecretFile::Ca) { Secrecy::Public } else { Secrecy::Secret };
+            let same = std::fs::read(&path).and_then(|content| files::replace(&path, &content, secrecy));
+            same.with_context(|| format!("{} cannot be replaced", path.display()))?;
+        }
+        SecretStep::AcceptKey(key) => {
+            set_keys(others(key).chain([key]).collect())?;
+            pending.cluster_key = Some(key);
+        }
+        SecretStep::UseKey(key) | SecretStep::KeepOnlyKey(key) if pending.cluster_key != Some(key) => {
+            anyhow::bail!(SUPERSEDED)
+        }
+        SecretStep::UseKey(key) => set_keys([key].into_iter().chain(others(key)).collect())?,
+        SecretStep::KeepOnlyKey(key) => set_keys(vec![key])?,
+        SecretStep::TrustCa(certificate) => {
+            let trusted = std::fs::read_to_string(tls_dir.join(CA_FILE))?;
+            if !trusted.contains(&certificate) {
+                authority::write(
+                    tls_dir,
+                    CA_FILE,
+                    &format!("{}\n{certificate}", trusted.trim_end()),
+                    Secrecy::Public,
+                )?;
+            }
+            identity.reload()?;
+            pending.ca = Some((certificate, NodeKey::generate()?));
+        }
+        SecretStep::SetCaKey(Some(key)) => {
+            Authority::with_key(tls_dir, &key)?;
+            replace(&tls_dir.join(CA_KEY_FILE), &key)?;
+        }
+        SecretStep::SetCaKey(None) => files::remove(&tls_dir.join(CA_KEY_FILE))?,
+        SecretStep::UseCertificate(certificate) => {
+            let (_, key) = pending.ca.as_ref().context(SUPERSEDED)?;
+            ensure!(authority::is_for(&certificate, key), SUPERSEDED);
+            authority::replace_certificate(tls_dir, &certificate, Some(key))?;
+            identity.reload()?;
+        }
+        SecretStep::KeepOnlyCa(certificate, fingerprint) => {
+            let is_latest = pending.ca.as_ref().is_some_and(|(latest, _)| *latest == certificate);
+            ensure!(is_latest && identity.authority() == fingerprint, SUPERSEDED);
+            authority::write(tls_dir, CA_FILE, &certificate, Secrecy::Public)?;
+            identity.reload()?;
+        }
+        SecretStep::SetPassword(password) => {
+            replace(&config.admin.password_file, &password)?;
+            secrets.set_password(password);
+        }
+    }
+    Ok(SecretsStatus {
+        authority: identity.authority(),
+        has_next_ca: tls_dir.join(NEXT_CA_FILE).exists(),
+        cluster_keys: secrets.cluster_keys.borrow().clone(),
+        next_public_key: pending.ca.as_ref().map(|(_, key)| key.public_key()).unwrap_or_default(),
+        hosts: identity.certificate().hosts,
+        lifetime_s: config.tls.node_lifetime_s,
+    })
+}
