@@ -43,13 +43,16 @@ impl Backups {
             let data_loss = names.first().and_then(|name| data_loss_of(name)).unwrap_or(0);
             let contents =
                 catalogues.split_first().map(|(current, older)| summary::contents(data_loss, current, older));
-            found.push((written, &archive.source, contents));
+            found.push((written, archive, contents));
         }
         // Among those of one name, the last counts as the latest.
         found.sort_by_key(|(written, ..)| *written);
-        for (_, source, contents) in found {
+        let map = self.0.map();
+        for (_, StoredArchive { source, description }, contents) in found {
+            let namesake = map.server_named(&source.server).map(|server| server.id);
+            let heir = namesake.filter(|id| description.former_server().is_continued_by(&map.backups, *id));
             let (server, name, place) = (source.server.clone(), source.name.clone(), source.place.clone());
-            let command = BackupCommand::Adopt { server, name, place, contents, now_ms: unix_ms() };
+            let command = BackupCommand::Adopt { server, heir, name, place, contents, now_ms: unix_ms() };
             self.0.propose(command, None).await.map_err(SqlError::unavailable)?;
         }
         Ok(())

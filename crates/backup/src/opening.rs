@@ -90,6 +90,12 @@ impl BackupNode {
         match (&label.description, label.ended_ms) {
             (Some(description), _) => description.write(&archive, keys.as_ref()).await,
             (None, None) => Ok(()),
+            // Its newest key may be in the map alone.
+            (None, _)
+                if label.recovery_keys.is_empty() && keys.as_ref().is_some_and(|keys| keys.count() > 1) =>
+            {
+                Ok(())
+            }
             (None, ended_ms) => match DatabaseDescription::read(&archive, keys.as_ref()).await {
                 Ok(found) if found.ended_ms.is_none() => {
                     DatabaseDescription { ended_ms, ..found }.write(&archive, keys.as_ref()).await

@@ -4,14 +4,14 @@ use crate::requests::Backups;
 use quorate_archive::error::ArchiveResult;
 use quorate_archive::keys::Keyring;
 use quorate_model::BackupCommand;
-use quorate_model::backups::{ArchiveLife, WrappedKeys};
+use quorate_model::backups::WrappedKeys;
 use std::collections::BTreeMap;
 
 /// Of one entry of the map.
 const ARCHIVES_AT_ONCE: usize = 32;
 
 impl Backups {
-    /// `cluster_keys` begins with the one in use. An archive that is written also gets a further key for its new objects,
+    /// `cluster_keys` begins with the one in use. An archive that can be written again also gets a further key for its new objects,
     /// because whoever has a former cluster key may have a copy of the map too. Returns the folders that no key opens.
     pub async fn rekey(&self, cluster_keys: &[[u8; 32]]) -> Result<Vec<String>, String> {
         self.0.parts.map.read_barrier().await.map_err(|error| error.to_string())?;
@@ -19,11 +19,11 @@ impl Backups {
         let rewrap = move || -> ArchiveResult<_> {
             let all = Keyring::derived_from_all(cluster_keys.iter().rev())?;
             let current = Keyring::derived_from_all(cluster_keys.iter().take(1))?;
-            let archives =
-                map.backups.all().map(|record| (&record.place, record.life == ArchiveLife::Written));
+            let is_kept = |id| map.databases.contains_key(id) || map.tenants.dropped.contains_key(id);
+            let archives = map.backups.all().map(|record| (&record.place, is_kept(&record.id.database)));
             let restores = map.backups.restores.values().map(|restore| (&restore.source, false));
             let (mut pairs, mut closed) = (BTreeMap::new(), Vec::new());
-            for (place, is_written) in archives.chain(restores) {
+            for (place, may_grow) in archives.chain(restores) {
                 let is_old = |keys: &&WrappedKeys| {
                     !pairs.contains_key(*keys) && current.open(&place.folder, &keys.0).is_err()
                 };
@@ -32,7 +32,7 @@ impl Backups {
                     closed.push(place.folder.clone());
                     continue;
                 };
-                let keys = if is_written { keys.rotated() } else { keys };
+                let keys = if may_grow { keys.rotated() } else { keys };
                 pairs.insert(old.clone(), WrappedKeys(keys.wrap(&[current.recipient()])?));
             }
             Ok((Vec::from_iter(pairs), closed))

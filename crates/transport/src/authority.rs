@@ -22,6 +22,8 @@ use std::time::{Duration, SystemTime};
 pub type Result<T> = std::result::Result<T, IdentityError>;
 
 pub const CA_KEY_FILE: &str = "ca.key";
+/// A prepared CA's certificate and key, at the node that leads its rotation.
+pub const NEXT_CA_FILE: &str = "ca.next";
 /// Becomes the node's certificate once its key is in place.
 const NEXT_CERTIFICATE_FILE: &str = "node.pem.next";
 /// A new certificate is valid on machines whose clocks are behind by this much.

@@ -116,6 +116,7 @@ async fn replace_ca(cluster: &JoinedCluster, admin: &AdminClient) -> anyhow::Res
     })
     .await?;
     ensure!(verifies(&(former.clone() + &new)).await? && !verifies(&former).await?);
+    ensure!(!cluster.home(1).join("tls/ca.next").exists());
     ensure!(admin.rows("SHOW TOKENS").await?.is_empty());
     Ok(())
 }

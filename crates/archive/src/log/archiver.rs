@@ -18,9 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Then the newest are merged, or a segment that fills slowly would be tens of thousands of requests to a restore.
 const MAX_PIECES: usize = 64;
+/// A round that takes longer has fewer segments next time. On a slow link, many uploads would all time out.
+const SLOW_ROUND: Duration = Duration::from_secs(30);
 const WALK_BYTES: u64 = 1 << 20;
 
 /// What a standby holds. Every later primary of the branch must hold the whole records of it too.
@@ -60,6 +64,8 @@ struct ArchiverWork {
     limit: Lsn,
     /// Of the segment that is being archived.
     start: Lsn,
+    /// The segments of a round.
+    width: usize,
     walker: RecordWalker,
     /// For each file, the latest commit that begins in its own part.
     latest: BTreeMap<SegmentId, Moment>,
@@ -154,6 +160,7 @@ impl Archiver {
             local,
             limit,
             start,
+            width: SEGMENTS_IN_FLIGHT,
             walker,
             latest,
             points,
@@ -216,6 +223,14 @@ fn is_from(name: &ObjectName, start: Lsn) -> bool {
     }
 }
 
+fn next_width(width: usize, took: Duration) -> usize {
+    match took {
+        _ if took > SLOW_ROUND => width.div_ceil(2),
+        _ if took < SLOW_ROUND / 2 => SEGMENTS_IN_FLIGHT.min(2 * width),
+        _ => width,
+    }
+}
+
 /// Where the piece with the `new` log begins. It takes in a stored piece only if that at least doubles its size, so a byte
 /// is sent a few times at most.
 fn merged_from(pieces: &[Range<Lsn>], new: Range<Lsn>) -> Lsn {
@@ -248,7 +263,7 @@ impl ArchiverWork {
     }
 
     fn round_end(&self) -> Lsn {
-        Lsn(self.start.0 + SEGMENTS_IN_FLIGHT as u64 * segment_bytes(self.local.segments))
+        Lsn(self.start.0 + self.width as u64 * segment_bytes(self.local.segments))
     }
 
     /// Sends the round's whole files at once, and then the piece behind them. False if more files may be waiting.
@@ -266,7 +281,9 @@ impl ArchiverWork {
         whole.retain(|(file, _)| !self.stored.contains(&ObjectName::Segment(*file)));
 
         // None is cancelled for another's failure, so the next round repeats only what has failed.
+        let began = Instant::now();
         let sent = join_all(whole.iter().map(|(file, end)| self.send_segment(branch, *file, *end))).await;
+        self.width = next_width(self.width, began.elapsed());
         for ((file, _), _) in whole.iter().zip(&sent).filter(|(_, sent)| sent.is_ok()) {
             let pieces = self.pieces(*file).map(|(name, _)| name).collect();
             self.replace(branch, pieces, ObjectName::Segment(*file)).await;
@@ -362,6 +379,15 @@ impl ArchiverWork {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_link_gets_rounds_that_end_in_time() {
+        for (seconds_a_segment, expected) in [(100, 1), (10, 2), (0, SEGMENTS_IN_FLIGHT)] {
+            let round =
+                |width: usize, _| next_width(width, Duration::from_secs(seconds_a_segment * width as u64));
+            assert_eq!([1, SEGMENTS_IN_FLIGHT].map(|width| (0..5).fold(width, round)), [expected; 2]);
+        }
+    }
 
     #[test]
     fn a_trickle_is_sent_a_few_times_and_stays_in_few_pieces() {

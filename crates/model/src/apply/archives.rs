@@ -42,8 +42,8 @@ impl PartitionMap {
             BackupCommand::Undo { database, coordinator, by, now_ms } => {
                 return self.undo_restore(database, coordinator, by, now_ms);
             }
-            BackupCommand::Adopt { server, name, place, contents, now_ms } => {
-                self.adopt_archive((server, name), place, contents, now_ms)
+            BackupCommand::Adopt { server, heir, name, place, contents, now_ms } => {
+                self.adopt_archive((heir, server, name), place, contents, now_ms)
             }
             BackupCommand::Rekey(pairs) => self.rekey_archives(&pairs.into_iter().collect()),
         }
@@ -72,7 +72,7 @@ impl PartitionMap {
 
     fn adopt_archive(
         &mut self,
-        (server, name): (String, String),
+        (heir, server, name): (Option<ServerId>, String, String),
         place: ArchivePlace,
         contents: Option<ArchiveContents>,
         now_ms: u64,
@@ -80,12 +80,11 @@ impl PartitionMap {
         if self.backups.all().any(|record| record.place.folder == place.folder) {
             return;
         }
-        let known = self.server_named(&server).map(|server| server.id);
-        let policy = self.policy_over(None, known);
+        let policy = self.policy_over(None, heir);
         let until_ms = now_ms.saturating_add(policy.keep_ms).saturating_add(policy.grace_ms);
         // No database has this id, so none will ever write to it.
         let id = ArchiveId { database: DatabaseId(self.next_id()), number: self.next_id() };
-        let server_id = known.unwrap_or_else(|| ServerId(self.next_id()));
+        let server_id = heir.unwrap_or_else(|| ServerId(self.next_id()));
         let life = ArchiveLife::Ended { at_ms: now_ms, until_ms, unfinished: None };
         let record = ArchiveRecord::new(id, (server_id, server), name, place, uuid::Uuid::nil());
         self.backups.archives.insert(id, ArchiveRecord { life, contents, ..record }.into());

@@ -274,6 +274,8 @@ pub enum BackupCommand {
     /// Keeps a lost cluster's archive like that of a database that is dropped now. Since 0.9, like the next.
     Adopt {
         server: String,
+        /// The server here that was restored from that one. Its namesake may be another customer's.
+        heir: Option<ServerId>,
         name: String,
         place: ArchivePlace,
         contents: Option<ArchiveContents>,

@@ -6,10 +6,10 @@
 
 use super::requests::order_secret_step;
 use crate::admin::context::{AdminContext, Rotation};
-use crate::rotation::steps::{NEXT_CA_FILE, SecretFile, SecretStep, SecretsStatus};
+use crate::rotation::steps::{SecretFile, SecretStep, SecretsStatus};
 use quorate_model::{Command, NodeId, SqlError};
 use quorate_transport::Peers;
-use quorate_transport::authority::{self, Authority, SigningRequest};
+use quorate_transport::authority::{self, Authority, NEXT_CA_FILE, SigningRequest};
 use quorate_transport::files::{self, Secrecy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -53,7 +53,7 @@ pub async fn run(
 
 fn local_failure(error: impl std::fmt::Display) -> SqlError {
     SqlError::io(format!("the rotation has stopped: {error}"))
-        .hint("The cluster works meanwhile. Repeat the statement.")
+        .hint("The cluster works meanwhile. Begin the rotation again.")
 }
 
 impl Rotator<'_> {
@@ -129,7 +129,11 @@ impl Rotator<'_> {
             .await;
             return Ok(pem);
         }
-        let give_key = |node| SecretStep::SetCaKey(self.holders.contains(&node).then(|| authority.key_pem()));
+        // Once other nodes have its key, it may leak, and no later rotation may take it for a new one.
+        files::remove(&self.service.config().tls_dir.join(NEXT_CA_FILE)).map_err(local_failure)?;
+        let give_key = |node| {
+            SecretStep::SetCaKey(pem.clone(), self.holders.contains(&node).then(|| authority.key_pem()))
+        };
         self.on_all("has given up the former CA's key", give_key).await?;
         let mut certificates = BTreeMap::new();
         for (node, SecretsStatus { next_public_key: public_key, hosts, lifetime_s, .. }) in new_keys {
@@ -147,7 +151,6 @@ impl Rotator<'_> {
             SecretStep::KeepOnlyCa(pem.clone(), authority.fingerprint())
         })
         .await?;
-        files::remove(&self.service.config().tls_dir.join(NEXT_CA_FILE)).map_err(local_failure)?;
         let tokens = Vec::from_iter(self.service.map().roster.tokens.keys().copied());
         for token in &tokens {
             self.service.propose(Command::DropToken(*token)).await?;

@@ -50,6 +50,8 @@ pub fn key_holders(link: &EnrolmentLink, map: &MapHandle) -> BTreeSet<NodeId> {
 
 /// For a node that was removed. It keeps the key unless a member confirms that it has one.
 pub async fn give_up_authority_key(link: &EnrolmentLink, tls_dir: &Path) {
+    // The members trust a CA that was prepared here, and none of them needs its key.
+    let _ = tokio::fs::remove_file(tls_dir.join(authority::NEXT_CA_FILE)).await;
     let path = tls_dir.join(CA_KEY_FILE);
     let members = link.directory.addresses().into_keys().collect();
     if path.exists()

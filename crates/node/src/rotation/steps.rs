@@ -6,15 +6,13 @@ use crate::config::{Config, cluster_keys_text};
 use anyhow::{Context, ensure};
 use quorate_model::roster::Fingerprint;
 use quorate_ring::Ring;
-use quorate_transport::authority::{self, Authority, CA_KEY_FILE, NodeKey};
+use quorate_transport::authority::{self, Authority, CA_KEY_FILE, NEXT_CA_FILE, NodeKey};
 use quorate_transport::files::{self, Secrecy};
 use quorate_transport::{CA_FILE, Identity};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
-/// A prepared CA's certificate and key, at the node that leads its rotation.
-pub const NEXT_CA_FILE: &str = "ca.next";
 const SUPERSEDED: &str = "it has restarted, or another rotation has begun";
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -33,8 +31,8 @@ pub enum SecretStep {
     KeepOnlyKey([u8; 32]),
     /// Also makes the key for the node's next certificate.
     TrustCa(String),
-    /// `None` for a node that is not to hold it.
-    SetCaKey(Option<String>),
+    /// The CA's certificate, and for a node that is to hold it the key.
+    SetCaKey(String, Option<String>),
     UseCertificate(String),
     KeepOnlyCa(String, Fingerprint),
     SetPassword(String),
@@ -114,11 +112,16 @@ pub fn carry_out(
             identity.reload()?;
             pending.ca = Some((certificate, NodeKey::generate()?));
         }
-        SecretStep::SetCaKey(Some(key)) => {
+        SecretStep::SetCaKey(certificate, _) | SecretStep::KeepOnlyCa(certificate, _)
+            if pending.ca.as_ref().is_none_or(|(latest, _)| *latest != certificate) =>
+        {
+            anyhow::bail!(SUPERSEDED)
+        }
+        SecretStep::SetCaKey(_, Some(key)) => {
             Authority::with_key(tls_dir, &key)?;
             replace(&tls_dir.join(CA_KEY_FILE), &key)?;
         }
-        SecretStep::SetCaKey(None) => files::remove(&tls_dir.join(CA_KEY_FILE))?,
+        SecretStep::SetCaKey(_, None) => files::remove(&tls_dir.join(CA_KEY_FILE))?,
         SecretStep::UseCertificate(certificate) => {
             let (_, key) = pending.ca.as_ref().context(SUPERSEDED)?;
             ensure!(authority::is_for(&certificate, key), SUPERSEDED);
@@ -126,8 +129,7 @@ pub fn carry_out(
             identity.reload()?;
         }
         SecretStep::KeepOnlyCa(certificate, fingerprint) => {
-            let is_latest = pending.ca.as_ref().is_some_and(|(latest, _)| *latest == certificate);
-            ensure!(is_latest && identity.authority() == fingerprint, SUPERSEDED);
+            ensure!(identity.authority() == fingerprint, SUPERSEDED);
             authority::write(tls_dir, CA_FILE, &certificate, Secrecy::Public)?;
             identity.reload()?;
         }

@@ -4,6 +4,7 @@ use super::{Scene, check_marks};
 use anyhow::ensure;
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, as_of, restore};
 use quorate_integration::{Cluster, ClusterOptions, Endpoint, size, wait, with_cluster};
+use std::time::SystemTime;
 
 /// Each with the owner that has it.
 const SETTINGS: [(&str, &str, &str); 6] = [
@@ -19,6 +20,7 @@ const SETTINGS: [(&str, &str, &str); 6] = [
 fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
     let options = ClusterOptions { nodes: 3, ..ClusterOptions::default() };
     with_cluster(options.clone(), async |cluster| {
+        let early_time = SystemTime::now();
         let scene = Scene::begin(cluster, None).await?;
         scene.run("CREATE TIER small").await?;
         scene.run("CREATE SERVER shop ADMIN keeper PASSWORD 'secret'").await?;
@@ -53,6 +55,7 @@ fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
         let scene = Scene { admin: new.admin().await?, app: new.nodes()[0].app(), ..scene };
         scene.operate("DROP DATABASE demo.app PURGE").await?;
         scene.run("DROP SERVER demo").await?;
+        refusals(&scene, early_time).await?;
         for outcome in ["restored", "exists"] {
             let rows = scene.run(&format!("RESTORE CLUSTER FROM ARCHIVE '{address}'")).await?;
             let found =
@@ -60,8 +63,7 @@ fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
             let mut found = found.collect::<anyhow::Result<Vec<_>>>()?;
             found.sort();
             ensure!(
-                found
-                    == [format!("app {outcome}"), format!("orders {outcome}"), "scratch skipped".to_owned()],
+                found == [format!("app {outcome}"), "orders exists".to_owned(), "scratch skipped".to_owned()],
                 "{rows:?}"
             );
         }
@@ -88,4 +90,30 @@ fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
         .await?;
         new.stop().await
     });
+}
+
+/// Neither a time before all backups nor a damaged description passes for a restored cluster.
+async fn refusals(scene: &Scene, before_all: SystemTime) -> anyhow::Result<()> {
+    let store = format!("FROM ARCHIVE '{}'", scene.store.address());
+    scene
+        .refusal(
+            &format!("RESTORE SERVER shop {store} {}", as_of(before_all)),
+            "55000",
+            "no database can be restored",
+        )
+        .await?;
+    ensure!(
+        scene.admin.session.notices().iter().any(|notice| notice.message().contains("its backups begin at"))
+    );
+    let about = super::below(&scene.store.files().join("databases/demo"), "about").remove(0);
+    let content = std::fs::read(&about)?;
+    std::fs::write(&about, "damaged")?;
+    scene
+        .refusal(
+            &format!("RESTORE CLUSTER {store}"),
+            "58000",
+            "1 of 2 databases are not restored, among them demo/app-",
+        )
+        .await?;
+    Ok(std::fs::write(about, content)?)
 }

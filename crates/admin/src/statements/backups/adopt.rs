@@ -40,7 +40,7 @@ impl AdminStatement for Adopt {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups) = source::current(session).await?;
-        let mut stored = source::stored(session, &backups, &self.archive, None).await?;
+        let mut stored = source::stored(session, &backups, &self.archive, None).await?.open;
         let known = BTreeSet::from_iter(map.backups.all().map(|record| &record.place.folder));
         stored.retain(|archive| !known.contains(&archive.source.place.folder));
         source::check_one_cluster(stored.iter())?;

@@ -11,14 +11,17 @@ use crate::statements::StatementSpec;
 use crate::statements::alter::OwnerName;
 use crate::statements::wait_operation::WaitOperation;
 use futures::StreamExt;
+use quorate_archive::error::ArchiveError;
 use quorate_archive::planner::RestoreTarget;
 use quorate_backup::restore_plan::{
-    ForeignArchive, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, StoredArchive, at_ms,
-    current_at, shown,
+    ForeignArchive, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, StoredArchive, StoredArchives,
+    at_ms, current_at, shown,
 };
-use quorate_model::backups::ArchiveLife;
+use quorate_backup::windows;
+use quorate_model::backups::{ArchiveLife, RESTORED_FROM};
+use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{
-    BackupCommand, Command, CommandResult, DatabaseName, OperationId, OperationKind, SqlError,
+    BackupCommand, Command, CommandResult, DatabaseName, OperationId, OperationKind, Server, SqlError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +52,7 @@ const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
     text("database", "The database."),
     text("outcome", "restored, exists, or skipped."),
-    text("detail", "Up to when it was restored, or why it was skipped."),
+    text("detail", "Up to when it was restored, or why it was not."),
 ];
 
 const RESTORES_AT_ONCE: usize = 4;
@@ -98,7 +101,8 @@ impl AdminStatement for RestoreAll {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups) = source::current(session).await?;
         let (target, server) = (self.point.target(session.context.now_ms()), self.server.as_deref());
-        let mut stored = source::stored(session, &backups, &self.archive, server).await?;
+        let StoredArchives { open: mut stored, unreadable } =
+            source::stored(session, &backups, &self.archive, server).await?;
         // An earlier run's results may have archives there by now.
         let written = map.backups.all().filter(|record| record.life == ArchiveLife::Written);
         let written = BTreeSet::from_iter(written.map(|record| &record.place.folder));
@@ -132,23 +136,36 @@ impl AdminStatement for RestoreAll {
         // The first of a server creates it, with the roles that it knows.
         due.iter_mut()
             .for_each(|all| all.sort_by_key(|archive| archive.description.ended_ms.map(std::cmp::Reverse)));
+        // A login to the server's database `postgres` would create it empty, so that comes as early as it can.
         due.sort_by_key(|all| {
-            (all[0].description.ended_ms.is_some(), std::cmp::Reverse(all[0].description.roles.version))
+            let about = &all[0].description;
+            (about.ended_ms.is_some(), std::cmp::Reverse(about.roles.version), about.name != SERVER_DATABASE)
         });
         self.restore_shared_settings(session, &due).await;
 
-        let (turn, total) = (tokio::sync::Mutex::new(BTreeSet::new()), due.len());
-        let restores = Vec::from_iter(
-            due.iter().map(|all| async { (all[0], self.restore(session, all, &target, &turn).await) }),
+        // One that no key opens may be newer than its namesakes, unless the operator has chosen the cluster.
+        let is_harmless =
+            |error: &ArchiveError| matches!(error, ArchiveError::NoKey(_)) && self.archive.cluster.is_some();
+        let mut failed = Vec::from_iter(
+            unreadable.into_iter().filter(|(_, error)| !is_harmless(error)).map(|(folder, _)| folder),
         );
-        let (mut restores, mut failed, mut done) =
-            (futures::stream::iter(restores).buffer_unordered(RESTORES_AT_ONCE), Vec::new(), 0);
+        let (is_choice_sure, total) = (failed.is_empty(), due.len() + failed.len());
+        let turn = tokio::sync::Mutex::new(BTreeSet::new());
+        let restores = due.iter().map(|all| async {
+            (all[0], self.restore(session, (all, is_choice_sure), &target, &turn).await)
+        });
+        let (mut restores, mut done) = (
+            futures::stream::iter(Vec::from_iter(restores)).buffer_unordered(RESTORES_AT_ONCE),
+            failed.len(),
+        );
+        let mut has_any = false;
         while let Some((archive, outcome)) = restores.next().await {
             let name = format!("{}.{}", archive.source.server, archive.source.name);
             done += 1;
             match outcome {
                 Ok((outcome, detail)) => {
                     session.notice(format!("{name}: {outcome} ({done} of {total})")).await;
+                    has_any |= outcome != "skipped";
                     rows.push(row(archive, outcome, detail));
                 }
                 Err(error) => {
@@ -163,11 +180,33 @@ impl AdminStatement for RestoreAll {
                 "{} of {total} databases are not restored, among them {first}",
                 failed.len()
             ))
-            .hint("The warnings say why. The others stay; repeat the statement, or use RESTORE DATABASE."));
+            .hint("The warnings say why; the others stay. CLUSTER 'id' after the address leaves out archives of other recovery keys."));
+        }
+        if !has_any {
+            return Err(SqlError::wrong_state("no database can be restored to that time")
+                .hint("SHOW RESTORE POINTS FROM ARCHIVE lists what can."));
         }
         let tag = if server.is_some() { "RESTORE SERVER" } else { "RESTORE CLUSTER" };
         Ok(StatementResult::Rows { tag, columns: COLUMNS, rows })
     }
+}
+
+/// If all its backups begin after the target, as those of a younger database do. It is told in a warning too.
+async fn later_start(
+    session: &StatementContext,
+    all: &[&StoredArchive],
+    target: &RestoreTarget,
+) -> Option<String> {
+    let (RestoreTarget::Time(time), mut starts) = (target, Vec::new()) else { return None };
+    for archive in all {
+        let branches = session.backups().ok()?.branches(&archive.source).await.ok()?;
+        starts
+            .extend(branches.iter().flat_map(|branch| windows(&branch.catalogue)).map(|window| window.from));
+    }
+    let why =
+        format!("its backups begin at {}", shown(starts.into_iter().min().filter(|first| first > time)?));
+    session.warn(format!("{}.{} is skipped: {why}", all[0].source.server, all[0].source.name)).await;
+    Some(why)
 }
 
 impl RestoreAll {
@@ -186,58 +225,75 @@ impl RestoreAll {
             let own = restored_settings::with_address(own, &self.archive.address);
             restored_settings::apply(session, &OwnerName::Cluster, &own, None).await;
         }
-        for all in inherited() {
-            restored_settings::create_tiers(session, all).await;
-        }
+        // The first description is the newest, and wins.
+        let tiers = BTreeMap::from_iter(inherited().rev().flat_map(|all| &all.tiers));
+        restored_settings::create_tiers(session, tiers).await;
     }
 
     /// `turn` has the servers whose settings are restored. Each placement must see the one before it.
     async fn restore(
         &self,
         session: &StatementContext,
-        all: &[&StoredArchive],
+        (all, is_choice_sure): (&[&StoredArchive], bool),
         target: &RestoreTarget,
         turn: &tokio::sync::Mutex<BTreeSet<String>>,
     ) -> Result<(&'static str, Option<String>), SqlError> {
         let (StoredArchive { source, description }, mut servers) = (all[0], turn.lock().await);
         let map = session.current_map().await?;
-        let begun = match map.database_named(&source.server, &source.name) {
-            Some(database) => {
-                let is_restore = |id: &OperationId| {
-                    map.operations.get(id).is_some_and(|known| known.kind == OperationKind::RestoreDatabase)
-                };
-                database.operation.filter(is_restore).map(|id| (id, None))
-            }
-            None => Some(self.begin(session, all, target).await?),
+        let found = map.database_named(&source.server, &source.name);
+        let is_restore = |id: &OperationId| {
+            map.operations.get(id).is_some_and(|known| known.kind == OperationKind::RestoreDatabase)
+        };
+        let begun = match found {
+            Some(database) => database.operation.filter(is_restore).map(|id| (id, None)),
+            None => match self.begin(session, (all, is_choice_sure), target).await {
+                Ok(begun) => Some(begun),
+                Err(error) => {
+                    return later_start(session, all, target)
+                        .await
+                        .map(|why| ("skipped", Some(why)))
+                        .ok_or(error);
+                }
+            },
         };
         if let Some(inherited) =
             description.inherited.as_ref().filter(|_| servers.insert(source.server.clone()))
         {
-            let is_its_server = |map: &quorate_model::PartitionMap| {
-                map.server_named(&source.server).is_some_and(|server| {
-                    description.former_server().is_continued_by(&map.backups, server.id)
-                })
-            };
-            if is_its_server(&*session.fresh_map().await) {
+            let map = session.fresh_map().await;
+            let is_its_heir =
+                |server: &Server| description.former_server().is_continued_by(&map.backups, server.id);
+            if map.server_named(&source.server).is_some_and(is_its_heir) {
                 let own = restored_settings::with_address(&inherited.server, &self.archive.address);
                 restored_settings::apply(session, &OwnerName::Server(source.server.clone()), &own, None)
                     .await;
             }
         }
         drop(servers);
-        let Some((id, as_of)) = begun else { return Ok(("exists", None)) };
-        WaitOperation { id }.run(&session.muted()).await.map(|_| ("restored", as_of))
+        if let Some((id, as_of)) = begun {
+            return WaitOperation { id }.run(&session.muted()).await.map(|_| ("restored", as_of));
+        }
+        let origin =
+            found.and_then(|database| map.database_fact(database.id, RESTORED_FROM)).unwrap_or_default();
+        if all.iter().any(|archive| origin.contains(&archive.source.place.folder)) {
+            return Ok(("exists", Some(format!("restored from {origin}"))));
+        }
+        let why =
+            "it does not have the archive's data; RESTORE DATABASE … FROM ARCHIVE … IN PLACE replaces it";
+        session.warn(format!("{}.{} exists, but {why}", source.server, source.name)).await;
+        Ok(("exists", Some(why.to_owned())))
     }
 
     async fn begin(
         &self,
         session: &StatementContext,
-        all: &[&StoredArchive],
+        (all, is_choice_sure): (&[&StoredArchive], bool),
         target: &RestoreTarget,
     ) -> Result<(OperationId, Option<String>), SqlError> {
         let StoredArchive { source, description } = all[0];
-        let (folder, cluster) =
-            ((all.len() == 1).then(|| source.place.folder.clone()), Some(description.cluster.clone()));
+        let (folder, cluster) = (
+            (all.len() == 1 && is_choice_sure).then(|| source.place.folder.clone()),
+            Some(description.cluster.clone()),
+        );
         let request = RestoreRequest {
             name: DatabaseName { server: source.server.clone(), database: source.name.clone() },
             origin: RestoreOrigin::Foreign(ForeignArchive { folder, cluster, ..self.archive.clone() }),

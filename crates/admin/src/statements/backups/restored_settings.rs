@@ -2,11 +2,12 @@
 
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::alter::{AlterSettings, OwnerName};
-use quorate_backup::{InheritedSettings, OwnSettings};
-use quorate_model::Command;
+use quorate_backup::OwnSettings;
 use quorate_model::backups::is_same_store;
 use quorate_model::parameters::ParameterChanges;
-use quorate_model::settings::{ARCHIVE, FAILOVER, SettingGroup};
+use quorate_model::settings::{ARCHIVE, ARCHIVE_RECOVERY_KEY, FAILOVER, SettingGroup};
+use quorate_model::{Command, SqlError};
+use std::collections::BTreeMap;
 
 /// The way to the store that has just worked replaces the lost cluster's.
 pub fn with_address(own: &OwnSettings, address: &str) -> OwnSettings {
@@ -17,12 +18,15 @@ pub fn with_address(own: &OwnSettings, address: &str) -> OwnSettings {
     own
 }
 
-pub async fn create_tiers(session: &StatementContext, inherited: &InheritedSettings) {
-    for (name, own) in inherited.tiers.iter().filter(|(name, _)| session.context.map().tier(name).is_none()) {
-        match session.propose(Command::CreateTier { name: name.clone(), values: Default::default() }).await {
-            Ok(_) => apply(session, &OwnerName::Tier(name.clone()), own, None).await,
-            Err(error) => session.warn(format!("tier {name} is not restored: {}", error.message)).await,
+pub async fn create_tiers(session: &StatementContext, tiers: BTreeMap<&String, &OwnSettings>) {
+    for (name, own) in tiers {
+        let create = Command::CreateTier { name: name.clone(), values: Default::default() };
+        if session.context.map().tier(name).is_none()
+            && let Err(error) = session.propose(create).await
+        {
+            session.warn(format!("tier {name} is not restored: {}", error.message)).await;
         }
+        apply(session, &OwnerName::Tier(name.clone()), own, None).await;
     }
 }
 
@@ -54,9 +58,15 @@ pub async fn apply(
         parameters
             .map(|(name, value)| (name.as_str(), Vec::new(), [(name.clone(), Some(value.clone()))].into())),
     );
+    let mut lacks_key = false;
     for (what, changes, parameters) in due {
         let alter = AlterSettings { owner: name.clone(), changes, parameters, is_all: false };
-        if let Err(error) = alter.run(&session.muted()).await {
+        let altered = match lacks_key && what == ARCHIVE.name {
+            true => Err(SqlError::wrong_state("it would not be encrypted")),
+            false => alter.run(&session.muted()).await,
+        };
+        if let Err(error) = altered {
+            lacks_key |= what == ARCHIVE_RECOVERY_KEY.name;
             let scope = owner.scope().name();
             session.warn(format!("the {scope}'s {what} is not restored: {}", error.message)).await;
         }

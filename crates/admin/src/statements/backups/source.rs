@@ -51,21 +51,24 @@ pub async fn warn_of_unstored(session: &StatementContext, logs: Vec<UnstoredLog>
     }
 }
 
-/// The archives of a store that can be opened. Warns of the others, and fails if there are no more or the store does.
+/// Warns of the archives that cannot be opened, and fails if there are no others or the store does.
 pub async fn stored(
     session: &StatementContext,
     backups: &Backups,
     archive: &ForeignArchive,
     server: Option<&str>,
-) -> Result<Vec<StoredArchive>, SqlError> {
-    let StoredArchives { open, unreadable } = backups.stored(archive, server, None).await?;
-    for (folder, error) in unreadable {
-        if open.is_empty() || matches!(error, ArchiveError::Store { .. }) {
-            return Err(error.into());
-        }
+) -> Result<StoredArchives, SqlError> {
+    let mut all = backups.stored(archive, server, None).await?;
+    let is_fatal = |(_, error): &(String, ArchiveError)| {
+        all.open.is_empty() || matches!(error, ArchiveError::Store { .. })
+    };
+    if let Some(at) = all.unreadable.iter().position(is_fatal) {
+        return Err(all.unreadable.swap_remove(at).1.into());
+    }
+    for (folder, error) in &all.unreadable {
         session.warn(format!("{folder} is left out: {error}")).await;
     }
-    Ok(open)
+    Ok(all)
 }
 
 pub fn check_one_cluster<'a>(archives: impl Iterator<Item = &'a StoredArchive>) -> Result<(), SqlError> {

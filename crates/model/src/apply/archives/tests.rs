@@ -280,3 +280,22 @@ fn no_copy_of_a_lost_first_primary_is_kept() {
     let change = DatabaseChange::Relocate { replica: third.current.primary, node: NodeId(1) };
     assert!(map.reconfigure(id, map.databases[&id].version, change).is_err());
 }
+
+#[test]
+fn an_adopted_archive_belongs_to_no_namesake_and_is_never_written() {
+    let (mut map, id) = cluster();
+    let server = map.databases[&id].server;
+    for (address, heir) in [("/b", None), ("/c", Some(server)), ("/c", None)] {
+        let (server, name, place) = ("s".to_owned(), "app".to_owned(), place(address));
+        backup(&mut map, BackupCommand::Adopt { server, heir, name, place, contents: None, now_ms: 0 })
+            .unwrap();
+    }
+    let adopted = map.backups.all().filter(|record| record.id.database != id);
+    assert_eq!(Vec::from_iter(adopted.map(|record| record.server_id == server)), [false, true]);
+    set(&mut map, ArchiveOwner::Cluster, ArchiveSetting::Address, "/c");
+    arrange(&mut map, id, "/c");
+    assert_eq!(map.backups.all().filter(|record| record.life == ArchiveLife::Written).count(), 1);
+
+    backup(&mut map, BackupCommand::Rekey(vec![(WrappedKeys(vec![1]), WrappedKeys(vec![2]))])).unwrap();
+    assert!(map.backups.all().all(|record| record.place.keys == Some(WrappedKeys(vec![2]))));
+}
