@@ -14,6 +14,8 @@ const MAX_FLUSH_MS: u64 = 50;
 const MIN_SHARED_MEMORY: u64 = 256 << 20;
 /// The node fact with a digest of its cluster key.
 pub const KEY_FACT: &str = "cluster_key";
+/// Begins a setting of the cluster whose value is the statement of a rotation that has not ended.
+pub const ROTATION_PREFIX: &str = "rotation.";
 pub const PASSWORD_FACT: &str = "admin_password";
 pub const BACKUPS_HINT: &str = "ALTER CLUSTER SET archive = '…' sets them up.";
 /// Findings of one check that are told.
@@ -105,6 +107,13 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
             ))
         },
     );
+    let unfinished = map.cluster_settings.iter().filter(|(name, _)| name.starts_with(ROTATION_PREFIX));
+    let mut rotation = warning("rotation", "Run it to its end, or the former secret is still accepted.")
+        .evaluate(
+            String::new(),
+            unfinished.map(|(_, statement)| format!("{statement} has begun and not ended")).collect(),
+        );
+    rotation.retain(|found| found.hint.is_some());
     [
         nodes,
         ports(map, found),
@@ -114,6 +123,7 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         access,
         key,
         password,
+        rotation,
         majority,
         databases,
         backups,

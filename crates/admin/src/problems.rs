@@ -68,6 +68,16 @@ pub fn of_archive(database: &Database, record: &ArchiveRecord) -> Option<(&'stat
     }
 }
 
+/// A loss that no replica can repair.
+pub fn of_lost_rows(map: &PartitionMap, database: &Database) -> Option<String> {
+    let (file, found_ms) = map.overwritten(database).next()?;
+    Some(format!(
+        "rows may be lost on all replicas, because the primary wrote to {file} after it was cut short; compare its table \
+        with a restore from before {}, then run VACUUM FULL on it, and CHECK DATABASE",
+        iso8601(found_ms)
+    ))
+}
+
 /// The cluster as one node has just seen it.
 pub struct ClusterSurvey<'a> {
     pub map: &'a PartitionMap,
@@ -153,10 +163,13 @@ impl ClusterSurvey<'_> {
     pub fn of_database(&self, database: &Database) -> Option<Complaint> {
         let operation = database.operation.and_then(|id| self.map.operations.get(&id));
         let doing = operation.map(|o| format!("{} ({}): {}", o.kind.name(), o.id, o.step));
+        let lost_rows =
+            of_lost_rows(self.map, database).map(|detail| complaint(Severity::Critical, "damaged", detail));
+        let (wraparound, damage) = (self.wraparound(database), lost_rows.or_else(|| self.damage(database)));
         if matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Switching { .. }) {
-            return Some(complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default()));
+            let note = complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default());
+            return damage.filter(|_| database.phase != Phase::Dropping).or(Some(note));
         }
-        let (wraparound, damage) = (self.wraparound(database), self.damage(database));
         if let Some(grave) = wraparound.iter().chain(&damage).find(|of| of.severity == Severity::Critical) {
             return Some(grave.clone());
         }

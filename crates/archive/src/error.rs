@@ -18,7 +18,7 @@ pub enum ArchiveError {
     Missing(String),
     #[error("{object} is damaged: {why}")]
     Damaged { object: String, why: String },
-    #[error("no key opens {0}; give the database's keys or a recovery key")]
+    #[error("no key opens {0}; the recovery key is missing, or is another")]
     NoKey(String),
     #[error("a key cannot be used: {0}")]
     BadKey(String),

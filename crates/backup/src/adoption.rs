@@ -45,14 +45,17 @@ impl Backups {
                 catalogues.split_first().map(|(current, older)| summary::contents(data_loss, current, older));
             found.push((written, archive, contents));
         }
-        // Among those of one name, the last counts as the latest.
-        found.sort_by_key(|(written, ..)| *written);
         let map = self.0.map();
-        for (_, StoredArchive { source, description }, contents) in found {
+        for (written, StoredArchive { source, description }, contents) in found {
             let namesake = map.server_named(&source.server).map(|server| server.id);
             let heir = namesake.filter(|id| description.former_server().is_continued_by(&map.backups, *id));
             let (server, name, place) = (source.server.clone(), source.name.clone(), source.place.clone());
-            let command = BackupCommand::Adopt { server, heir, name, place, contents, now_ms: unix_ms() };
+            let ended = (
+                description.ended_ms.or(written.map(summary::unix_ms_of)).unwrap_or(0),
+                description.is_complete,
+            );
+            let command =
+                BackupCommand::Adopt { server, heir, name, place, contents, ended, now_ms: unix_ms() };
             self.0.propose(command, None).await.map_err(SqlError::unavailable)?;
         }
         Ok(())

@@ -40,6 +40,9 @@ pub struct DatabaseDescription {
     /// When the database was dropped, or stopped writing this archive.
     #[serde(default)]
     pub ended_ms: Option<u64>,
+    /// The archive has every commit up to its end.
+    #[serde(default)]
+    pub is_complete: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +124,7 @@ impl DatabaseDescription {
                 .map(|record| record.place.folder.clone())
                 .collect(),
             ended_ms: None,
+            is_complete: false,
         })
     }
 

@@ -16,7 +16,8 @@ use uuid::Uuid;
 pub struct ArchiveLabel {
     description: Option<DatabaseDescription>,
     recovery_keys: Vec<String>,
-    ended_ms: Option<u64>,
+    /// With whether it has every commit up to then.
+    ended: Option<(u64, bool)>,
     pub place: ArchivePlace,
 }
 
@@ -34,8 +35,10 @@ impl ArchiveLabel {
         };
         ArchiveLabel {
             place: record.place.clone(),
-            ended_ms: match record.life {
-                ArchiveLife::Ended { at_ms, .. } => Some(at_ms),
+            ended: match &record.life {
+                ArchiveLife::Ended { at_ms, unfinished, .. } => {
+                    Some((*at_ms, unfinished.as_ref().is_some_and(|voters| voters.is_empty())))
+                }
                 _ => None,
             },
             description: database.and_then(|database| DatabaseDescription::of(map, database)),
@@ -87,7 +90,7 @@ impl BackupNode {
                 .save_keys(keys, &[&label.recovery_keys[..], &[self.cluster_keys()?.recipient()]].concat())
                 .await?;
         }
-        match (&label.description, label.ended_ms) {
+        match (&label.description, label.ended) {
             (Some(description), _) => description.write(&archive, keys.as_ref()).await,
             (None, None) => Ok(()),
             // Its newest key may be in the map alone.
@@ -96,13 +99,17 @@ impl BackupNode {
             {
                 Ok(())
             }
-            (None, ended_ms) => match DatabaseDescription::read(&archive, keys.as_ref()).await {
-                Ok(found) if found.ended_ms.is_none() => {
-                    DatabaseDescription { ended_ms, ..found }.write(&archive, keys.as_ref()).await
+            (None, Some((at_ms, is_complete))) => {
+                match DatabaseDescription::read(&archive, keys.as_ref()).await {
+                    Ok(found) if (found.ended_ms, found.is_complete) != (Some(at_ms), is_complete) => {
+                        DatabaseDescription { ended_ms: Some(at_ms), is_complete, ..found }
+                            .write(&archive, keys.as_ref())
+                            .await
+                    }
+                    Err(error) if !error.is_loss() => Err(error),
+                    _ => Ok(()),
                 }
-                Err(error) if !error.is_loss() => Err(error),
-                _ => Ok(()),
-            },
+            }
         }
     }
 

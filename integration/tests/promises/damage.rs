@@ -8,7 +8,7 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::damage::{self, FileDamage, VictimTable};
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, copies, driver, nemesis, size, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, copies, driver, nemesis, size, wait, with_cluster,
 };
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -153,5 +153,32 @@ fn a_database_begins_with_two_replicas_while_a_node_is_down() {
         let view = cluster.wait_healthy("demo.second", 3, HEAL_LIMIT).await?;
         ensure!(copies::agree(&view, "SELECT count(*)::text FROM t").await? == "1", "the row is lost");
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten() {
+    with_cluster(three(), async |cluster| {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let (table, victim) = (VictimTable::create(cluster, &view).await?, view.primary()?);
+        let (admin, app) = (cluster.admin().await?, cluster.nodes()[0].app());
+        table.damage(victim, FileDamage::Shorten)?;
+        app.session().await?.run("DELETE FROM damaged").await?;
+        ensure!(damage::check(cluster).await? == [victim.replica.clone()], "the short file was not found");
+        wait::until("the replica is replaced", HEAL_LIMIT, async || {
+            let now = admin.database(DEMO_DATABASE).await?;
+            let is_done =
+                now.is_healthy_with(3) && now.replicas.iter().all(|other| other.replica != victim.replica);
+            Ok(if is_done { Ok(()) } else { Err(now) })
+        })
+        .await?;
+        ensure!(damage::check(cluster).await?.is_empty());
+        admin
+            .until_row("SHOW STATUS", &[("severity", "critical"), ("detail", "rows may be lost")], HEAL_LIMIT)
+            .await?;
+        app.session().await?.run("VACUUM FULL damaged").await?;
+        damage::check(cluster).await?;
+        admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await.map(drop)
     });
 }

@@ -108,6 +108,10 @@ async fn replace_ca(cluster: &JoinedCluster, admin: &AdminClient) -> anyhow::Res
         anyhow::Ok(driver::psql(&url, "SELECT 1", HEAL_LIMIT).await?.success)
     };
     ensure!(verifies(&(former.clone() + &new)).await? && !verifies(&new).await?);
+    let is_told = async || {
+        anyhow::Ok(format!("{:?}", admin.rows("CHECK CLUSTER").await?).contains("has begun and not ended"))
+    };
+    ensure!(is_told().await?);
     let (_, refusal) = cluster.admin(2).await?.expect_error("ROTATE CA").await?;
     ensure!(refusal.contains("m1 has prepared"), "{refusal}");
     ensure!(admin.rows_within("ROTATE CA", HEAL_LIMIT).await?[0].text("certificate")? == new);
@@ -116,7 +120,7 @@ async fn replace_ca(cluster: &JoinedCluster, admin: &AdminClient) -> anyhow::Res
     })
     .await?;
     ensure!(verifies(&(former.clone() + &new)).await? && !verifies(&former).await?);
-    ensure!(!cluster.home(1).join("tls/ca.next").exists());
+    ensure!(!cluster.home(1).join("tls/ca.next").exists() && !is_told().await?);
     ensure!(admin.rows("SHOW TOKENS").await?.is_empty());
     Ok(())
 }

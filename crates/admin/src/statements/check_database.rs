@@ -73,6 +73,9 @@ impl AdminStatement for CheckDatabase {
                         detail.into(),
                     ]
                 };
+                if let Some(loss) = crate::problems::of_lost_rows(&map, database) {
+                    session.warn(loss).await;
+                }
                 let rows = BTreeMap::from_iter(nodes).into_iter().map(row).collect();
                 return Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows });
             }

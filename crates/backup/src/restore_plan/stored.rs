@@ -30,7 +30,9 @@ impl Backups {
         for (folder, source) in self.discover(foreign, server, database).await? {
             let describe = async {
                 let source = source?;
-                Ok(StoredArchive { description: self.description(&source).await?, source })
+                let description = self.description(&source).await?;
+                let complete_until = description.ended_ms.filter(|_| description.is_complete).map(at_ms);
+                Ok(StoredArchive { source: ArchiveSource { complete_until, ..source }, description })
             };
             match describe.await {
                 Ok(found) if foreign.cluster.as_ref().is_some_and(|id| *id != found.description.cluster) => {}

@@ -42,8 +42,8 @@ impl PartitionMap {
             BackupCommand::Undo { database, coordinator, by, now_ms } => {
                 return self.undo_restore(database, coordinator, by, now_ms);
             }
-            BackupCommand::Adopt { server, heir, name, place, contents, now_ms } => {
-                self.adopt_archive((heir, server, name), place, contents, now_ms)
+            BackupCommand::Adopt { server, heir, name, place, contents, ended, now_ms } => {
+                self.adopt_archive((heir, server, name), place, contents, ended, now_ms)
             }
             BackupCommand::Rekey(pairs) => self.rekey_archives(&pairs.into_iter().collect()),
         }
@@ -75,6 +75,7 @@ impl PartitionMap {
         (heir, server, name): (Option<ServerId>, String, String),
         place: ArchivePlace,
         contents: Option<ArchiveContents>,
+        (at_ms, is_complete): (u64, bool),
         now_ms: u64,
     ) {
         if self.backups.all().any(|record| record.place.folder == place.folder) {
@@ -85,7 +86,7 @@ impl PartitionMap {
         // No database has this id, so none will ever write to it.
         let id = ArchiveId { database: DatabaseId(self.next_id()), number: self.next_id() };
         let server_id = heir.unwrap_or_else(|| ServerId(self.next_id()));
-        let life = ArchiveLife::Ended { at_ms: now_ms, until_ms, unfinished: None };
+        let life = ArchiveLife::Ended { at_ms, until_ms, unfinished: is_complete.then(Default::default) };
         let record = ArchiveRecord::new(id, (server_id, server), name, place, uuid::Uuid::nil());
         self.backups.archives.insert(id, ArchiveRecord { life, contents, ..record }.into());
     }

@@ -271,7 +271,7 @@ pub enum BackupCommand {
         by: String,
         now_ms: u64,
     },
-    /// Keeps a lost cluster's archive like that of a database that is dropped now. Since 0.9, like the next.
+    /// Keeps a lost cluster's archive for as long as that of a database that is dropped now. Since 0.9, like the next.
     Adopt {
         server: String,
         /// The server here that was restored from that one. Its namesake may be another customer's.
@@ -279,6 +279,8 @@ pub enum BackupCommand {
         name: String,
         place: ArchivePlace,
         contents: Option<ArchiveContents>,
+        /// With whether it has every commit up to then.
+        ended: (u64, bool),
         now_ms: u64,
     },
     /// Replaces the first keys of each pair by the second, in archives and in restores.

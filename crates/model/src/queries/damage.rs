@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
 const DAMAGED: &str = "damaged.";
+/// Begins a fact for each file that [`Damage::may_have_spread`] in. It outlasts the replica.
+const OVERWRITTEN: &str = "overwritten.";
 const SCRUBBED: &str = "scrubbed";
 /// Grows with each `CHECK DATABASE`.
 pub const SCRUB_REQUEST: FactKey<u64> = FactKey::new("scrub_request");
@@ -16,6 +18,9 @@ pub struct Damage {
     pub reason: String,
     /// The file that lacks pages. No checksum shows that, so the damage lasts as long as the file.
     pub short_file: Option<String>,
+    /// The primary has written at the end of its short file. If it has added pages, their WAL has replaced the missing
+    /// ones on all replicas.
+    pub may_have_spread: bool,
     /// By `REBUILD REPLICA`.
     pub is_requested: bool,
     /// The end of the last scrub before the mark, which [`PartitionMap::mark_damaged`] fills in.
@@ -68,6 +73,14 @@ impl PartitionMap {
         Some(serde_json::from_str(text).unwrap_or_default())
     }
 
+    /// The files that may have lost rows on all replicas, each with the time at which that was found.
+    pub fn overwritten(&self, database: &Database) -> impl Iterator<Item = (&str, u64)> {
+        let facts = self.database_facts.get(&database.id).into_iter();
+        let from =
+            facts.flat_map(|facts| facts.range::<str, _>((Bound::Included(OVERWRITTEN), Bound::Unbounded)));
+        from.map_while(|(name, ms)| Some((name.strip_prefix(OVERWRITTEN)?, ms.parse().unwrap_or(0))))
+    }
+
     /// Whether a damaged replica must be kept, because no scrub has read the primary to its end since the mark. The
     /// primary may be damaged elsewhere.
     pub fn awaits_scrub(&self, database: &Database, replica: ReplicaId) -> bool {
@@ -96,6 +109,8 @@ impl PartitionMap {
             ..damage.clone()
         };
         facts.insert(format!("{DAMAGED}{replica}"), serde_json::to_string(&damage).unwrap_or_default());
+        let spread = damage.short_file.iter().filter(|_| damage.may_have_spread);
+        facts.extend(spread.map(|file| (format!("{OVERWRITTEN}{file}"), now_ms.to_string())));
         let node = database.node_of(replica).map(|node| self.name_of(node)).unwrap_or_default();
         let event = Event {
             id: 0,
@@ -125,5 +140,13 @@ pub fn mark_sound(database: &Database, replica: ReplicaId) -> Command {
     Command::SetDatabaseFacts {
         database: database.id,
         facts: [(format!("{DAMAGED}{replica}"), String::new())].into(),
+    }
+}
+
+/// The file is gone, because its table was dropped or rewritten.
+pub fn forget_overwritten(database: &Database, file: &str) -> Command {
+    Command::SetDatabaseFacts {
+        database: database.id,
+        facts: [(format!("{OVERWRITTEN}{file}"), String::new())].into(),
     }
 }

@@ -5,6 +5,7 @@
 //! the cluster works wherever a rotation is interrupted, and the next one cleans up.
 
 use super::requests::order_secret_step;
+use crate::admin::checks::ROTATION_PREFIX;
 use crate::admin::context::{AdminContext, Rotation};
 use crate::rotation::steps::{SecretFile, SecretStep, SecretsStatus};
 use quorate_model::{Command, NodeId, SqlError};
@@ -96,10 +97,17 @@ impl Rotator<'_> {
         Ok(answers)
     }
 
+    /// For the doctor. An empty statement says that it has ended.
+    async fn record(&self, secret: &str, statement: &str) -> Result<(), SqlError> {
+        let fact = (format!("{ROTATION_PREFIX}{secret}"), statement.to_owned());
+        Ok(self.service.propose(Command::SetClusterSettings([fact].into())).await.map(drop)?)
+    }
+
     async fn cluster_key(&self) -> Result<(), SqlError> {
         self.check(SecretFile::ClusterKey).await?;
         let (backups, key) =
             (self.service.backups().ok_or_else(|| local_failure("this node is starting"))?, rand::random());
+        self.record("key", "ROTATE CLUSTER KEY").await?;
         self.on_all("accepts the new key", |_| SecretStep::AcceptKey(key)).await?;
         let found = self.on_all("uses the new key", |_| SecretStep::UseKey(key)).await?;
         // A node that had a key of its own may have begun archives with it.
@@ -115,12 +123,13 @@ impl Rotator<'_> {
             )))
             .await;
         }
-        Ok(())
+        self.record("key", "").await
     }
 
     async fn ca(&self, only_prepares: bool) -> Result<String, SqlError> {
         let authority = self.next_ca(&self.check(SecretFile::Ca).await?).await?;
         let pem = authority.certificate_pem().to_owned();
+        self.record("ca", "ROTATE CA").await?;
         let new_keys = self.on_all("trusts the new CA", |_| SecretStep::TrustCa(pem.clone())).await?;
         if only_prepares {
             self.tell(SqlError::notice(
@@ -158,7 +167,7 @@ impl Rotator<'_> {
         if !tokens.is_empty() {
             self.tell(SqlError::notice("the join tokens named the former CA, and are revoked")).await;
         }
-        Ok(pem)
+        self.record("ca", "").await.map(|()| pem)
     }
 
     /// The one that was prepared here, since clients may have it already, or else a new one.

@@ -209,7 +209,13 @@ impl DatabaseMetrics {
             page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
             page.add(&WANTED, &labels, database.copies);
             let damage = map.damaged(database).filter_map(|replica| map.damage(database, replica));
-            page.add(&DAMAGED, &labels, damage.filter(|damage| !damage.is_requested).count());
+            let is_on_all = map.overwritten(database).next().is_some();
+            let count = if is_on_all {
+                database.copies().count()
+            } else {
+                damage.filter(|damage| !damage.is_requested).count()
+            };
+            page.add(&DAMAGED, &labels, count);
             if let Some(whole_ms) = map.scrub_record(database).and_then(|last| last.whole_ms) {
                 page.add(&SCRUBBED, &labels, whole_ms / 1_000);
             }

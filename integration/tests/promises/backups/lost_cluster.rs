@@ -33,14 +33,17 @@ fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
         for name in ["shop.orders", "shop.scratch"] {
             backups::wait_state(&scene.admin, name, "ok").await?;
         }
+        let before_drop = as_of(SystemTime::now());
         scene.operate("DROP DATABASE shop.scratch").await?;
         let (address, early, last) = (scene.store.address(), scene.mark().await?, scene.mark().await?);
         scene.wait_archived(last).await?;
         scene.run("SHOW RESTORE POINTS shop.orders").await?;
-        wait::until("the store knows of the drop", ARCHIVE_LIMIT, async || {
+        let explain = format!("EXPLAIN RESTORE DATABASE shop.scratch FROM ARCHIVE '{address}' {before_drop}");
+        wait::until("the store knows that it has all up to the drop", ARCHIVE_LIMIT, async || {
             let rows =
                 scene.run(&format!("SHOW RESTORE POINTS shop.scratch FROM ARCHIVE '{address}'")).await?;
-            Ok(rows[0].optional("ended")?.ok_or(rows))
+            rows[0].text("ended")?;
+            Ok(scene.run(&explain).await)
         })
         .await?;
         let settings = async |scene: &Scene| {
@@ -82,6 +85,7 @@ fn a_lost_cluster_is_restored_with_its_settings_and_its_archives_are_adopted() {
             check_marks(&scene.app.with_database("early"), early.1).await?;
         }
         scene.run(&format!("EXPLAIN RESTORE DATABASE demo.app {}", as_of(early.0))).await?;
+        scene.run(&format!("EXPLAIN RESTORE DROPPED DATABASE shop.scratch {before_drop}")).await?;
         scene.run("PURGE DATABASE shop.scratch").await?;
         wait::until("the purged archive is deleted", ARCHIVE_LIMIT, async || {
             let mut left = backups::objects(&scene.store.files()).into_iter();

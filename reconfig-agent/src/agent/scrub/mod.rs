@@ -163,6 +163,11 @@ impl Agent {
                 self.0.map.propose(damage::mark_sound(database, *sound)).await?;
             }
         }
+        for file in Vec::from_iter(
+            first.overwritten(database).map(|(file, _)| file).filter(|file| !pass.has_file(file)),
+        ) {
+            self.0.map.propose(damage::forget_overwritten(database, file)).await?;
+        }
         let (ended_ms, is_whole) = (unix_ms(), replicas.len() > database.current.voters.len());
         let whole_ms =
             is_whole.then_some(ended_ms).or(map.scrub_record(database).and_then(|last| last.whole_ms));

@@ -61,9 +61,13 @@ impl<'a> ScrubPass<'a> {
 
     /// Call this after [`ScrubPass::read_all`].
     pub fn disproves(&self, replica: ReplicaId, damage: &Damage) -> bool {
-        let is_there =
-            |name: &String| self.files.iter().any(|(file, pages)| *pages > 0 && file.to_string() == *name);
-        !self.damaged.contains(&replica) && !damage.short_file.as_ref().is_some_and(is_there)
+        !self.damaged.contains(&replica)
+            && !damage.short_file.as_ref().is_some_and(|name| self.has_file(name))
+    }
+
+    /// Call this after [`ScrubPass::compare_lengths`].
+    pub fn has_file(&self, name: &str) -> bool {
+        self.files.iter().any(|(file, pages)| *pages > 0 && file.to_string() == name)
     }
 
     pub async fn compare_lengths(&mut self) -> Result<(), HostError> {
@@ -174,13 +178,46 @@ impl<'a> ScrubPass<'a> {
                     .is_some_and(|(_, read)| read.first_logged == Some((page, lsn)))
                 && lacks(self.read(suspect, &piece).await?)
             {
-                let reason = format!("{file} lacks page {page}, which {witness} has");
-                return self
-                    .mark(suspect, Damage { reason, short_file: Some(file.to_string()), ..Damage::default() })
-                    .await;
+                let may_have_spread = self.has_written_since(suspect, (file, pages.start), lsn).await?;
+                let spread = if may_have_spread {
+                    "; it was written to since, so rows may be lost on all replicas"
+                } else {
+                    ""
+                };
+                let reason = format!("{file} lacks page {page}, which {witness} has{spread}");
+                let damage = Damage {
+                    reason,
+                    short_file: Some(file.to_string()),
+                    may_have_spread,
+                    ..Damage::default()
+                };
+                return self.mark(suspect, damage).await;
             }
         }
         Ok(())
+    }
+
+    /// Whether it is the primary, and has changed the last pages before `end` after `lsn`, that of a page which it lacks.
+    async fn has_written_since(
+        &mut self,
+        replica: ReplicaId,
+        (file, end): (RelationFile, u32),
+        lsn: Lsn,
+    ) -> Result<bool, HostError> {
+        if replica != self.database.current.primary {
+            return Ok(false);
+        }
+        // New pages are zeros on the disk until then.
+        let after = self.primary.applied_lsn().await?;
+        self.ask_or_leave_out(replica, after, ScrubRequest::Checkpoint).await?;
+        for page in (end.saturating_sub(PROBE_PAGES)..end).rev() {
+            if let Some((_, last)) =
+                self.read(replica, &(file, page..page + 1)).await?.and_then(|(_, read)| read.first_logged)
+            {
+                return Ok(last > lsn);
+            }
+        }
+        Ok(false)
     }
 
     async fn mark(&mut self, replica: ReplicaId, damage: Damage) -> Result<(), HostError> {

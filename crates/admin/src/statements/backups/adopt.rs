@@ -5,7 +5,7 @@ use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::StatementSpec;
-use quorate_backup::restore_plan::{ForeignArchive, StoredArchive};
+use quorate_backup::restore_plan::{ForeignArchive, StoredArchive, StoredArchives};
 use quorate_model::{Feature, SqlError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,9 +40,13 @@ impl AdminStatement for Adopt {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups) = source::current(session).await?;
-        let mut stored = source::stored(session, &backups, &self.archive, None).await?.open;
+        let StoredArchives { open: mut stored, mut unreadable } =
+            source::stored(session, &backups, &self.archive, None).await?;
         let known = BTreeSet::from_iter(map.backups.all().map(|record| &record.place.folder));
         stored.retain(|archive| !known.contains(&archive.source.place.folder));
+        if let Some((_, error)) = unreadable.pop().filter(|_| stored.is_empty()) {
+            return Err(error.into());
+        }
         source::check_one_cluster(stored.iter())?;
         session.notice(format!("archives that this cluster does not have yet: {}", stored.len())).await;
         backups.adopt(&stored, self.is_forced).await?;

@@ -103,6 +103,12 @@ impl AdminStatement for RestoreAll {
         let (target, server) = (self.point.target(session.context.now_ms()), self.server.as_deref());
         let StoredArchives { open: mut stored, unreadable } =
             source::stored(session, &backups, &self.archive, server).await?;
+        if stored.is_empty() {
+            let of = server.map(|server| format!(" of server \"{server}\"")).unwrap_or_default();
+            return Err(SqlError::unknown_database(format!("the store holds no archive{of}")).hint(
+                "Give the address as it was set. SHOW RESTORE POINTS FROM ARCHIVE lists what it holds.",
+            ));
+        }
         // An earlier run's results may have archives there by now.
         let written = map.backups.all().filter(|record| record.life == ArchiveLife::Written);
         let written = BTreeSet::from_iter(written.map(|record| &record.place.folder));
@@ -129,7 +135,7 @@ impl AdminStatement for RestoreAll {
             }
         }
         if due.is_empty() {
-            return Err(SqlError::unknown_database("the store holds no database that is missing here and was in use then")
+            return Err(SqlError::unknown_database("every archive in the store has ended, or is written by this cluster")
                 .hint("SHOW RESTORE POINTS FROM ARCHIVE lists what it holds. AS OF a time before their end restores ended archives."));
         }
         source::check_one_cluster(due.iter().flatten().copied())?;
@@ -245,7 +251,9 @@ impl RestoreAll {
             map.operations.get(id).is_some_and(|known| known.kind == OperationKind::RestoreDatabase)
         };
         let begun = match found {
-            Some(database) => database.operation.filter(is_restore).map(|id| (id, None)),
+            Some(database) => database.operation.filter(is_restore).map(|id| {
+                (id, map.database_fact(database.id, RESTORED_FROM).map(|origin| format!("from {origin}")))
+            }),
             None => match self.begin(session, (all, is_choice_sure), target).await {
                 Ok(begun) => Some(begun),
                 Err(error) => {

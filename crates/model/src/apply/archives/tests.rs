@@ -287,8 +287,11 @@ fn an_adopted_archive_belongs_to_no_namesake_and_is_never_written() {
     let server = map.databases[&id].server;
     for (address, heir) in [("/b", None), ("/c", Some(server)), ("/c", None)] {
         let (server, name, place) = ("s".to_owned(), "app".to_owned(), place(address));
-        backup(&mut map, BackupCommand::Adopt { server, heir, name, place, contents: None, now_ms: 0 })
-            .unwrap();
+        backup(
+            &mut map,
+            BackupCommand::Adopt { server, heir, name, place, contents: None, ended: (0, false), now_ms: 0 },
+        )
+        .unwrap();
     }
     let adopted = map.backups.all().filter(|record| record.id.database != id);
     assert_eq!(Vec::from_iter(adopted.map(|record| record.server_id == server)), [false, true]);
