@@ -8,7 +8,7 @@ use crate::{metrics, summary};
 use quorate_archive::archive::data_loss_of;
 use quorate_archive::catalogue::Catalogue;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
-use quorate_archive::names::moment;
+use quorate_archive::names::{BaseId, moment};
 use quorate_archive::prune::prune;
 use quorate_archive::retention::RetentionPolicy;
 use quorate_clock::unix_ms;
@@ -56,21 +56,44 @@ impl JobRun {
             .await?;
         let pruned = if prunes { self.prune(&open).await } else { Ok(()) };
         let reached = self.kept.roster.lock().mark.map(|mark| mark.keep_from);
-        let (current, older) =
+        let (mut current, older) =
             (open.branch.catalogue_for_restore().await?, self.older_branches(&open).await?);
         self.check_last_base(&open, &current).await?;
+        self.leave_out_damaged_bases(&open, &mut current).await?;
         let is_cut_short = current.is_cut_short || current.runs.last().map(|run| run.range.end) < reached;
         let older = Vec::from_iter(older.into_iter().map(|(_, catalogue)| catalogue));
         Ok((summary::contents(self.data_loss, &current, &older), is_cut_short, pruned))
     }
 
+    async fn check_base(&self, open: &OpenBranch, catalogue: &Catalogue, base: BaseId) -> ArchiveResult<()> {
+        open.branch.check_packs(catalogue, &self.kept.packs.packs(&open.branch, catalogue, base).await?)
+    }
+
+    /// A restore falls back on an earlier base, so only the times before a run's first whole one are lost.
+    async fn leave_out_damaged_bases(
+        &self,
+        open: &OpenBranch,
+        catalogue: &mut Catalogue,
+    ) -> ArchiveResult<()> {
+        let last = catalogue.usable_base();
+        for run in 0..catalogue.runs.len() {
+            while let Some(base) =
+                catalogue.runs[run].bases.first().copied().filter(|base| Some(*base) != last)
+            {
+                match self.check_base(open, catalogue, base).await {
+                    Err(error) if error.is_unreadable() => _ = catalogue.runs[run].bases.remove(0),
+                    Err(error) => return Err(error),
+                    Ok(()) => break,
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// One that lacks a pack counts like one whose proof has failed, so a full base backup follows.
     async fn check_last_base(&self, open: &OpenBranch, catalogue: &Catalogue) -> ArchiveResult<()> {
         let Some(base) = catalogue.usable_base() else { return Ok(()) };
-        let check = async {
-            open.branch.check_packs(catalogue, &self.kept.packs.packs(&open.branch, catalogue, base).await?)
-        };
-        let why = match check.await {
+        let why = match self.check_base(open, catalogue, base).await {
             Err(error) if error.is_unreadable() => shortened(&error.to_string()),
             checked => return checked,
         };

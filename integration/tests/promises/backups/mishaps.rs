@@ -58,15 +58,23 @@ async fn move_credentials(scene: &Scene) -> anyhow::Result<String> {
 }
 
 async fn lose_a_pack(scene: &Scene) -> anyhow::Result<()> {
+    // An old one would be replaced for its age before any listing.
+    scene.run(&format!("BACKUP DATABASE {DEMO_DATABASE}")).await?;
+    let lost_at = std::time::SystemTime::now();
     below(&scene.folder().await?, "pack").into_iter().try_for_each(std::fs::remove_file)?;
     scene
         .refusal(&format!("EXPLAIN RESTORE DATABASE {DEMO_DATABASE}"), "58030", "is not in the store")
         .await?;
     // The store is listed four times in this time.
-    scene.run("ALTER CLUSTER SET archive_keep = '1 min'").await?;
+    scene.run("ALTER CLUSTER SET archive_keep = '2 min'").await?;
     scene.wait("damaged").await?;
     scene.run("ALTER CLUSTER RESET archive_keep").await?;
     scene.run(&format!("BACKUP DATABASE {DEMO_DATABASE}")).await?;
     scene.run(&format!("VERIFY BACKUP {DEMO_DATABASE}")).await?;
-    scene.wait("ok").await.map(drop)
+    let from = scene.wait("ok").await?.text("restorable_from")?;
+    ensure!(
+        humantime::parse_rfc3339(&from)? > lost_at,
+        "times of the lost base backups are listed, from {from}"
+    );
+    Ok(())
 }
