@@ -49,12 +49,13 @@ fn wraparound_locks_nobody_out() {
 
         let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         leave_ids(view.primary()?, 2_000_000).await?;
-        admin
-            .until_row("SHOW STATUS", &[("severity", "critical"), ("detail", "1 million")], HEAL_LIMIT)
-            .await?;
+        // At once, before any periodic check has seen it.
         let refusal =
             admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), HEAL_LIMIT).await.err();
         ensure!(format!("{refusal:?}").contains("ids have run out"), "{refusal:?}");
+        admin
+            .until_row("SHOW STATUS", &[("severity", "critical"), ("detail", "1 million")], HEAL_LIMIT)
+            .await?;
         let node = view.primary()?.node.clone();
         cluster.stop_node(&node).await?;
         cluster.start_node(&node).await?;

@@ -11,7 +11,7 @@ use crate::tunnel::Route;
 use quorate_clock::boot_now;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::position::{Relation, relate};
-use quorate_model::{Epoch, HistoryEntry, InstanceRole, NodeId, Position, ReplicaId, RunState};
+use quorate_model::{Epoch, HistoryEntry, InstanceRole, NodeId, Position, ReplicaId, RunState, Wraparound};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,6 +52,9 @@ impl Agent {
             OrderAction::Open => self.open(&replica, epoch),
             OrderAction::Checkpoint => {
                 replica.state().check_epoch(replica.id, epoch)?;
+                if self.is_out_of_ids(&replica).await {
+                    return Err(OrderError::Instance(Wraparound::NO_ELECTION.to_owned()));
+                }
                 // Each one has only the pages to write that were changed during the one before.
                 for _ in 0..MAX_CHECKPOINTS {
                     let began = Instant::now();

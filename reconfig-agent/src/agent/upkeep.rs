@@ -6,7 +6,7 @@ use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::instance::Instance;
 use quorate_model::damage::Damage;
-use quorate_model::{Database, Feature, InstanceRole, Lsn, ReplicaState, RunState};
+use quorate_model::{Database, Feature, InstanceRole, Lsn, ReplicaState, RunState, Wraparound};
 
 const PRIMARY_CHECK_ROUNDS: u64 = 2;
 /// Slots and the disk are looked at after this much WAL, or after this many rounds.
@@ -22,6 +22,15 @@ pub(super) struct UpkeepRounds {
 }
 
 impl Agent {
+    /// Before a switchover, which must not rely on the last round. The next report has the answer too.
+    pub(super) async fn is_out_of_ids(&self, replica: &LocalReplica) -> bool {
+        let is_primary = replica.state().role == InstanceRole::Primary;
+        let Some(instance) = replica.instance.real().filter(|_| is_primary) else { return false };
+        let Ok(check) = instance.check_primary().await else { return false };
+        let Ok(Some(near)) = instance.wraparound(check.id_age).await else { return false };
+        replica.state().wraparound.insert(near).ids_left <= Wraparound::ELECTION_LIMIT
+    }
+
     pub(super) async fn keep_up(
         &self,
         replica: &LocalReplica,
