@@ -14,6 +14,7 @@ use renewal::{OutwardSigns, SessionRenewal};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -150,6 +151,8 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     }
     let is_refusal = matches!(*inner.process.borrow(), PostmasterState::Starting { .. })
         && status.as_ref().is_ok_and(|status| status.code().is_some());
+    // Its log's last error is then of some earlier event.
+    let was_killed = status.as_ref().is_ok_and(|status| status.signal() == Some(Signal::KILL.as_raw()));
     let status = match status {
         Ok(status) => status.to_string(),
         Err(e) => e.to_string(),
@@ -157,7 +160,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     let at = Instant::now();
     let last_words =
         || super::unusable::last_words(&end_of_log(&inner.paths.log, log_from, LOG_TAIL_BYTES)?, pid);
-    let reason = match failure.or_else(last_words) {
+    let reason = match failure.or_else(|| last_words().filter(|_| !was_killed)) {
         Some(words) => format!("{status}: {words}"),
         None => status,
     };
