@@ -2,10 +2,11 @@
 
 use crate::admin::checks::{KEY_FACT, PASSWORD_FACT};
 use crate::config::{Config, hex};
+use parking_lot::Mutex;
 use quorate_model::Facts;
 use quorate_transport::authority::NodeKey;
 use quorate_transport::certificate::fingerprint;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 

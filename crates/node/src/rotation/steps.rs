@@ -11,7 +11,7 @@ use quorate_transport::files::{self, Secrecy};
 use quorate_transport::{CA_FILE, Identity};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 const SUPERSEDED: &str = "it has restarted, or another rotation has begun";
 
@@ -69,8 +69,7 @@ pub fn carry_out(
     SecretUsers { config, secrets, identity, ring }: &SecretUsers,
     step: SecretStep,
 ) -> anyhow::Result<SecretsStatus> {
-    let (tls_dir, mut pending) =
-        (&config.tls_dir, secrets.pending.lock().unwrap_or_else(PoisonError::into_inner));
+    let (tls_dir, mut pending) = (&config.tls_dir, secrets.pending.lock());
     let keys = secrets.cluster_keys.borrow().clone();
     let others = |key| keys.iter().copied().filter(move |other| *other != key);
     let set_keys = |keys: Vec<[u8; 32]>| {

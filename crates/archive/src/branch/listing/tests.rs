@@ -26,7 +26,7 @@ fn page(names: &BTreeSet<String>, request: &str) -> String {
     let after = query.get("continuation-token").or(query.get("start-after")).unwrap_or(&query["prefix"]);
     let rest = names.range(format!("{after} ")..).take_while(|name| name.starts_with(&query["prefix"]));
     let page = Vec::from_iter(rest.take(1_000));
-    let item = |name| {
+    let item = |name: &String| {
         format!(
             "<Contents><Key>{name}</Key><Size>1</Size><LastModified>{}</LastModified></Contents>",
             time_of(name)
@@ -40,7 +40,7 @@ fn page(names: &BTreeSet<String>, request: &str) -> String {
     )
 }
 
-fn time_of(name: &String) -> String {
+fn time_of(name: &str) -> String {
     let second =
         name.strip_prefix("b/log/").and_then(|file| Segments::of(SEGMENT)?.number_of_file(&file[..24]));
     moment(second.unwrap_or(0) as i64 * 1_000_000).to_rfc3339()
