@@ -1,7 +1,8 @@
 //! Tells an instance that hangs from one that waits for a processor.
 //!
 //! On a machine that is short of processors every instance answers late. Failing them all over would only add to the
-//! load, so a deadline is extended while the process that owes the answer is ready to run.
+//! load, so a deadline is extended while the process that owes the answer is ready to run, or another one that may
+//! hold a lock which it needs.
 
 use super::orphan;
 use parking_lot::Mutex;
@@ -46,15 +47,25 @@ impl Asked {
     }
 
     fn is_ready_to_run(&self) -> bool {
-        match &*self.backend.lock() {
-            _ if orphan::is_stopped(self.postmaster) => false,
+        if orphan::is_stopped(self.postmaster) {
+            return false;
+        }
+        let is_ready = match &*self.backend.lock() {
             AskedBackend::Known(backend) => orphan::is_runnable(*backend),
             AskedBackend::BornAfter(older) => {
                 let new = children(self.postmaster).into_iter().filter(|child| !older.contains(child));
                 new.take(CANDIDATES).chain([self.postmaster]).any(orphan::is_runnable)
             }
-        }
+        };
+        let state = |pid| quorate_pg_files::process::stat_fields(pid)?.first()?.chars().next();
+        is_ready || is_starved(&String::from_iter(children(self.postmaster).into_iter().filter_map(state)))
     }
+}
+
+/// By the states of its processes (proc(5)): several want a processor, and none is stopped or waits for a disk. A backend
+/// with a low priority or a used-up quota can then hold one of PostgreSQL's internal locks for seconds.
+fn is_starved(states: &str) -> bool {
+    states.matches('R').count() > 1 && !states.contains(['D', 'T', 't'])
 }
 
 /// In the order of their births. Not every kernel has the list.
@@ -90,6 +101,11 @@ mod tests {
     use super::*;
     use std::future::pending;
     use tokio::time::sleep;
+
+    #[test]
+    fn busy_backends_excuse_a_late_answer_unless_something_hangs() {
+        assert_eq!(["SSRRR", "SSR", "SDRRR", "STRRR"].map(is_starved), [true, false, false, false]);
+    }
 
     #[tokio::test]
     async fn only_a_process_that_is_ready_to_run_gets_more_time_and_not_for_ever() {
