@@ -31,7 +31,7 @@ x-node: &node
   tmpfs: ["/run/quorate:mode=0755", /tmp]
   # The daemon is root and its instances are other users, so that they cannot read the cluster's keys.
   cap_drop: [ALL]
-  cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID, SYS_PTRACE]
+  cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID, SYS_NICE, SYS_PTRACE]
   security_opt: ["no-new-privileges:true"]
   # The name of a stopped container must fail at once. With ndots set, Docker does not ask for such a name outside.
   dns_opt: ["ndots:1"]

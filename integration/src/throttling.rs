@@ -62,14 +62,14 @@ impl Refusal {
         );
         let code = pairs[0].1.parse()?;
         let expected = match pairs[2].1 {
-            "data-space" => 0,
+            "data-space" | "temp-files" | "budget-temp-files" => 0,
             "log-space" | "transaction-age" | "transaction-log" => 1,
             "log-write-delay" => 2,
             "data-read-delay" => 3,
             "cpu" => 4,
-            "database-size" => 5,
-            "memory" | "session-memory" | "transaction-locks" => 6,
-            "workers" | "sessions" | "logins" => 7,
+            "database-size" | "budget-storage" => 5,
+            "memory" | "session-memory" | "transaction-locks" | "budget-memory" => 6,
+            "workers" | "sessions" | "logins" | "budget-sessions" => 7,
             other => bail!("an unknown resource: {other}"),
         };
         let (mode, pressed) = decode(code);
@@ -98,9 +98,37 @@ impl Refusal {
 pub async fn create_tenant(cluster: &Cluster, name: &str, primary: &str) -> anyhow::Result<Endpoint> {
     let admin = cluster.admin().await?;
     admin.rows(&format!("CREATE SERVER {name} ADMIN demo PASSWORD 'demo'")).await?;
-    admin.run_operation(&format!("CREATE DATABASE {name}.{name}"), OPERATION_LIMIT).await?;
-    move_primary(cluster, &format!("{name}.{name}"), primary).await?;
+    add_database(cluster, name, name, primary).await
+}
+
+/// Adds a database to a server whose login is `demo`, and returns it through its primary's node.
+pub async fn add_database(
+    cluster: &Cluster,
+    server: &str,
+    name: &str,
+    primary: &str,
+) -> anyhow::Result<Endpoint> {
+    cluster
+        .admin()
+        .await?
+        .run_operation(&format!("CREATE DATABASE {server}.{name}"), OPERATION_LIMIT)
+        .await?;
+    move_primary(cluster, &format!("{server}.{name}"), primary).await?;
     Ok(cluster.node(primary)?.app().with_database(name))
+}
+
+/// The CPU seconds of these databases' primaries, with their processes that have ended.
+pub async fn cpu_seconds(cluster: &Cluster, databases: &[String]) -> anyhow::Result<f64> {
+    let (admin, mut ticks) = (cluster.admin().await?, 0);
+    for database in databases {
+        let view = admin.database(database).await?;
+        for process in crate::process::of_instance(view.primary()?.data_directory.as_ref()) {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid)).unwrap_or_default();
+            let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(4);
+            ticks += fields.filter_map(|field| field.parse::<u64>().ok()).sum::<u64>();
+        }
+    }
+    Ok(ticks as f64 / 100.0)
 }
 
 /// Returns whether the primary was elsewhere.

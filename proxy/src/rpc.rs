@@ -4,7 +4,7 @@ use crate::config::XACT_STATUS_BARRIER_DEADLINE;
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
 use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
-use quorate_model::{DatabaseId, Epoch};
+use quorate_model::{DatabaseId, Epoch, NodeId};
 use quorate_throttle::Verdict;
 use quorate_transport::{RpcError, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,14 @@ pub enum ProxyRequest {
     /// For the sessions that entered here, like the next.
     ListSessions(SessionFilter),
     KillSessions(SessionFilter),
+    /// Counts a login against the budget of this database's server. Since 0.9, like the next.
+    AdmitToServer {
+        database: DatabaseId,
+        session: (NodeId, u64),
+        budget: u64,
+    },
+    /// [`ProxyRequest::Sessions`] of several databases.
+    SessionsOfAll(Vec<DatabaseId>),
 }
 
 impl ProxyRequest {
@@ -103,6 +111,8 @@ pub enum ProxyResponse {
         sessions: Vec<SessionFacts>,
     },
     Killed(u64),
+    /// With the server's sessions. Since 0.9.
+    BudgetFull(u64),
 }
 
 impl ProxyResponse {
@@ -112,10 +122,20 @@ impl ProxyResponse {
     }
 }
 
+/// The answer to a census.
+pub(crate) fn local_sessions(gates: &Gates, question: &ProxyRequest) -> Option<Vec<(u64, bool)>> {
+    let databases = match question {
+        ProxyRequest::Sessions { database } => std::slice::from_ref(database),
+        ProxyRequest::SessionsOfAll(databases) => databases,
+        _ => return None,
+    };
+    Some(databases.iter().flat_map(|database| gates.sessions.of(*database)).collect())
+}
+
 /// Answers from the local primary. Like any result, the answer needs a lease or confirmation.
 pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
-    if let ProxyRequest::Sessions { database } = question {
-        return ProxyResponse::Sessions(gates.sessions.of(database));
+    if let Some(sessions) = local_sessions(gates, &question) {
+        return ProxyResponse::Sessions(sessions);
     }
     let Some(database) = question.gate() else { return ProxyResponse::Done };
     let Some(gate) = gates.find(database) else {

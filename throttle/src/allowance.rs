@@ -1,7 +1,7 @@
 //! What one database may do at the gate of its primary now. The governor sets it, and sessions read it: for a
 //! statement within its limits, only atomics.
 
-use crate::{Lane, Level, Mode, RateBudget, Resource, Verdict, Workers};
+use crate::{Lane, Level, LogPace, Mode, RateBudget, Resource, Verdict, Workers};
 use parking_lot::Mutex;
 use quorate_model::{Objective, ServerId, Term};
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ const SHARE_PER_CORE: u64 = 16;
 const LEAST_SHARE: u64 = 4;
 /// More than one, so that a writer who waits for a lock does not stop all others.
 const PACED_WRITERS: u32 = 2;
+/// The maximum of a lane that only takes turns.
+const UNBOUNDED: u32 = u32::MAX;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
@@ -24,6 +26,10 @@ pub struct Terms {
     pub node: String,
     pub tenant: ServerId,
     pub objective: Objective,
+    /// Its server's.
+    pub budget: Objective,
+    /// Its statements take turns with those of other tenants, though no limit refuses them.
+    pub takes_turns: bool,
     /// Those of the cycles of all nodes that hold a replica.
     pub verdicts: Vec<Verdict>,
     /// How long a statement may wait for its turn.
@@ -37,7 +43,7 @@ pub struct Allowance {
     pub lane: Arc<Lane>,
     /// For writers while the log is ahead of its rate.
     pub writers: Arc<Lane>,
-    pub log: RateBudget,
+    pub log: LogPace,
     log_meter: Mutex<Option<LogMeter>>,
     pub output: RateBudget,
     logins: RateBudget,
@@ -70,7 +76,7 @@ impl Allowance {
             mode: AtomicU8::new(0),
             lane: workers.lane(),
             writers: workers.lane(),
-            log: RateBudget::new(100),
+            log: LogPace::default(),
             log_meter: Mutex::default(),
             output: RateBudget::new(100),
             logins: RateBudget::new(1_000),
@@ -91,18 +97,21 @@ impl Allowance {
         let is_narrowed = terms.verdicts.iter().any(|verdict| verdict.resource == Resource::DataReadDelay);
         let most =
             objective.get(Term::ActiveStatements).into_iter().chain(is_narrowed.then_some(share)).min();
+        let most = most.or(terms.takes_turns.then_some(UNBOUNDED.into()));
         self.lane.set_limits(terms.tenant, most.map(|most| (share as u32, most as u32)));
         self.writers.set_limits(terms.tenant, Some((PACED_WRITERS, PACED_WRITERS)));
         let replayed = terms.verdicts.iter().filter(|verdict| verdict.resource == Resource::ReplayLag);
         let log_rate = replayed.map(|verdict| verdict.share).chain(objective.get(Term::LogRate)).min();
-        let was_slowed = self.log.rate().is_some();
-        self.log.set_rate(log_rate);
+        let was_slowed = self.log.is_limited();
+        self.log.set_rates(log_rate, terms.budget.get(Term::LogRate));
         self.output.set_rate(objective.get(Term::OutputRate));
         self.logins.set_rate(objective.get(Term::LoginsPerSecond));
         let changed = self.mode.swap(mode as u8, Relaxed) != mode as u8
             || state.terms.objective != objective
-            || was_slowed != log_rate.is_some();
-        self.limited.store(!objective.is_empty() || !terms.verdicts.is_empty(), Relaxed);
+            || state.terms.budget != terms.budget
+            || was_slowed != self.log.is_limited();
+        let is_paced = most.is_some() || self.log.is_limited();
+        self.limited.store(!objective.is_empty() || !terms.verdicts.is_empty() || is_paced, Relaxed);
         state.terms = terms;
         changed
     }
@@ -131,7 +140,7 @@ impl Allowance {
         written > 0
     }
 
-    /// False while there is neither an objective nor a verdict.
+    /// False while nothing can delay or refuse a statement.
     #[inline]
     pub fn is_limited(&self) -> bool {
         self.limited.load(Relaxed)
@@ -156,6 +165,21 @@ impl Allowance {
 
     pub fn limit(&self, term: Term) -> Option<u64> {
         self.state.lock().terms.objective.get(term)
+    }
+
+    pub fn budget(&self, term: Term) -> Option<u64> {
+        self.state.lock().terms.budget.get(term)
+    }
+
+    /// The most that one session can get, and the limit that says so.
+    pub fn memory_limit(&self) -> Option<(u64, Resource)> {
+        let own = self.limit(Term::SessionMemory).map(|bytes| (bytes, Resource::SessionMemory));
+        own.into_iter().chain(self.budget(Term::Memory).map(|bytes| (bytes, Resource::BudgetMemory))).min()
+    }
+
+    /// Otherwise a statement runs when it has waited for [`Allowance::queue_wait`].
+    pub fn refuses_after_wait(&self) -> bool {
+        self.lane.most() != Some(UNBOUNDED)
     }
 
     pub fn queue_wait(&self) -> Duration {

@@ -35,7 +35,7 @@ pub enum Level {
     Hard = 2,
 }
 
-/// The resources of the cycle, then the limits of an objective. New variants go last.
+/// The resources of the cycle, then the limits of an objective and of a budget. New variants go last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Resource {
     DataSpace,
@@ -54,13 +54,19 @@ pub enum Resource {
     TransactionLog,
     TransactionLocks,
     SessionMemory,
-    /// Since 0.9, like the next.
+    /// Since 0.9, like those below.
     ReplayLag,
     TransactionIds,
+    TempFiles,
+    BudgetSessions,
+    BudgetStorage,
+    BudgetLogRate,
+    BudgetMemory,
+    BudgetTempFiles,
 }
 
 impl Resource {
-    pub const ALL: [Resource; 18] = [
+    pub const ALL: [Resource; 24] = [
         Resource::DataSpace,
         Resource::LogSpace,
         Resource::LogWriteDelay,
@@ -79,20 +85,33 @@ impl Resource {
         Resource::SessionMemory,
         Resource::ReplayLag,
         Resource::TransactionIds,
+        Resource::TempFiles,
+        Resource::BudgetSessions,
+        Resource::BudgetStorage,
+        Resource::BudgetLogRate,
+        Resource::BudgetMemory,
+        Resource::BudgetTempFiles,
     ];
 
-    /// The term of an objective that caps it. `None` for what only the machine has.
+    /// The term of a server's budget that caps it.
+    pub fn budget(self) -> Option<Term> {
+        Some(match self {
+            Resource::BudgetSessions => Term::Sessions,
+            Resource::BudgetStorage => Term::Storage,
+            Resource::BudgetLogRate => Term::LogRate,
+            Resource::BudgetMemory => Term::Memory,
+            Resource::BudgetTempFiles => Term::TempFiles,
+            _ => return None,
+        })
+    }
+
+    pub fn is_quota(self) -> bool {
+        matches!(self, Resource::DatabaseSize | Resource::BudgetStorage)
+    }
+
+    /// The term of an objective that caps it. `None` for what only a machine or a server has.
     pub fn limit(self) -> Option<Term> {
         Some(match self {
-            Resource::DataSpace
-            | Resource::LogSpace
-            | Resource::LogWriteDelay
-            | Resource::DataReadDelay
-            | Resource::ReplayLag
-            | Resource::TransactionIds
-            | Resource::Memory => {
-                return None;
-            }
             Resource::Cpu => Term::CpuMax,
             Resource::DatabaseSize => Term::Storage,
             Resource::Workers => Term::ActiveStatements,
@@ -104,6 +123,8 @@ impl Resource {
             Resource::TransactionAge => Term::TransactionAge,
             Resource::TransactionLog => Term::TransactionLog,
             Resource::TransactionLocks => Term::TransactionLocks,
+            Resource::TempFiles => Term::TempFiles,
+            _ => return None,
         })
     }
 
@@ -127,23 +148,32 @@ impl Resource {
             Resource::SessionMemory => "session-memory",
             Resource::ReplayLag => "replay-lag",
             Resource::TransactionIds => "transaction-ids",
+            Resource::TempFiles => "temp-files",
+            Resource::BudgetSessions => "budget-sessions",
+            Resource::BudgetStorage => "budget-storage",
+            Resource::BudgetLogRate => "budget-log-rate",
+            Resource::BudgetMemory => "budget-memory",
+            Resource::BudgetTempFiles => "budget-temp-files",
         }
     }
 
     /// The nearest of SQL Azure's resources. It calls 6 "internal".
     fn index(self) -> u32 {
         match self {
-            Resource::DataSpace => 0,
+            Resource::DataSpace | Resource::TempFiles | Resource::BudgetTempFiles => 0,
             Resource::LogSpace
             | Resource::TransactionAge
             | Resource::TransactionLog
             | Resource::TransactionIds => 1,
-            Resource::LogWriteDelay | Resource::LogRate | Resource::ReplayLag => 2,
+            Resource::LogWriteDelay | Resource::LogRate | Resource::ReplayLag | Resource::BudgetLogRate => 2,
             Resource::DataReadDelay | Resource::OutputRate => 3,
             Resource::Cpu => 4,
-            Resource::DatabaseSize => 5,
-            Resource::Memory | Resource::SessionMemory | Resource::TransactionLocks => 6,
-            Resource::Workers | Resource::Sessions | Resource::Logins => 7,
+            Resource::DatabaseSize | Resource::BudgetStorage => 5,
+            Resource::Memory
+            | Resource::SessionMemory
+            | Resource::TransactionLocks
+            | Resource::BudgetMemory => 6,
+            Resource::Workers | Resource::Sessions | Resource::Logins | Resource::BudgetSessions => 7,
         }
     }
 
@@ -160,16 +190,22 @@ impl Resource {
             | Resource::DataReadDelay
             | Resource::LogRate
             | Resource::ReplayLag
+            | Resource::BudgetLogRate
             | Resource::OutputRate => Unit::BytesPerSecond,
             Resource::Cpu => Unit::Cores,
             Resource::DatabaseSize
             | Resource::Memory
             | Resource::SessionMemory
+            | Resource::TempFiles
+            | Resource::BudgetStorage
+            | Resource::BudgetMemory
+            | Resource::BudgetTempFiles
             | Resource::TransactionLog => Unit::Bytes,
             Resource::Workers
             | Resource::Sessions
             | Resource::Logins
             | Resource::TransactionLocks
+            | Resource::BudgetSessions
             | Resource::TransactionIds => Unit::Count,
             Resource::TransactionAge => Unit::Milliseconds,
         }
@@ -177,12 +213,16 @@ impl Resource {
 
     pub fn sqlstate(self) -> &'static str {
         match self {
-            Resource::DataSpace | Resource::LogSpace | Resource::DatabaseSize => "53100",
-            Resource::Memory | Resource::SessionMemory => "53200",
-            Resource::Workers | Resource::Sessions => "53300",
+            Resource::DataSpace | Resource::LogSpace | Resource::DatabaseSize | Resource::BudgetStorage => {
+                "53100"
+            }
+            Resource::Memory | Resource::SessionMemory | Resource::BudgetMemory => "53200",
+            Resource::Workers | Resource::Sessions | Resource::BudgetSessions => "53300",
             Resource::Logins
             | Resource::TransactionAge
             | Resource::TransactionLog
+            | Resource::TempFiles
+            | Resource::BudgetTempFiles
             | Resource::TransactionLocks => "53400",
             Resource::LogWriteDelay
             | Resource::DataReadDelay
@@ -190,6 +230,7 @@ impl Resource {
             | Resource::LogRate
             | Resource::ReplayLag
             | Resource::TransactionIds
+            | Resource::BudgetLogRate
             | Resource::OutputRate => "53000",
         }
     }
@@ -206,7 +247,7 @@ impl Resource {
                 Level::Hard,
             ) => Mode::NoWrites,
             (Resource::DataReadDelay | Resource::Cpu, Level::Hard) => Mode::Nothing,
-            (Resource::DatabaseSize, Level::Hard) => Mode::NoInsertUpdate,
+            (Resource::DatabaseSize | Resource::BudgetStorage, Level::Hard) => Mode::NoInsertUpdate,
             _ => Mode::None,
         }
     }

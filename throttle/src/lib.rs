@@ -1,6 +1,6 @@
 //! Keeps tenants from hurting each other and their machine, in four layers, the mildest first:
 //!
-//! 1. shares of the processors ([`cgroup`]),
+//! 1. shares of the processors ([`cgroup`], or else [`priorities`]),
 //! 2. a queue for statements ([`Workers`]),
 //! 3. limits that hit only who exceeds them ([`Allowance`], [`SessionLimiter`], [`LoginRateLimiter`]),
 //! 4. the throttling [`cycle`], when the machine itself is in danger.
@@ -16,8 +16,10 @@ pub mod cgroup;
 mod code;
 pub mod cycle;
 mod fair_queue;
+mod log_pace;
 mod login_failures;
 mod login_rate;
+pub mod priorities;
 pub mod process;
 pub mod replay;
 mod verdict;
@@ -29,6 +31,7 @@ pub use budget::RateBudget;
 pub use cancel_guesses::CancelGuesses;
 pub use code::{Level, Mode, Resource};
 pub use fair_queue::FairQueue;
+pub use log_pace::{LogPace, RateDebt};
 pub use login_failures::{LoginAttempt, LoginFailures, LoginPace};
 pub use login_rate::{LoginRateExceeded, LoginRateLimiter};
 pub use verdict::{ThrottleError, Verdict};

@@ -72,9 +72,10 @@ impl Verdict {
     pub fn message(&self) -> String {
         let Verdict { database, node, .. } = self;
         let share = self.resource.unit().show(self.share);
+        let server = database.split('.').next().unwrap_or_default();
         let throttled = |why: &str, what: &str| {
             let who = if self.level == Level::Soft {
-                format!(", and {database} {what} most")
+                format!(", and its server {what} most")
             } else {
                 String::new()
             };
@@ -123,13 +124,43 @@ impl Verdict {
             Resource::TransactionAge => format!("a transaction of {database} was open for more than {share}"),
             Resource::TransactionLog => format!("a transaction of {database} wrote more than {share} of log"),
             Resource::TransactionLocks => format!("a transaction of {database} held more than {share} locks"),
+            Resource::TempFiles => format!("temporary files of {database} took more than {share}"),
+            Resource::BudgetSessions => {
+                format!("too many connections for server {server}: its budget is {share} sessions")
+            }
+            Resource::BudgetStorage if self.level == Level::Soft => {
+                format!("server {server} is near its storage budget of {share}")
+            }
+            Resource::BudgetStorage if self.is_back_within_quota() => format!(
+                "server {server} has just been at its storage budget of {share}; writes resume within {} seconds",
+                self.retry_s
+            ),
+            Resource::BudgetStorage => format!("server {server} has reached its storage budget of {share}"),
+            Resource::BudgetLogRate => {
+                format!("writes of {database} are slowed: server {server} has a budget of {share} of WAL")
+            }
+            Resource::BudgetMemory => format!(
+                "out of memory: sessions of server {server} used more than its budget of {share} on {node}"
+            ),
+            Resource::BudgetTempFiles => {
+                format!("temporary files of server {server} took more than its budget of {share} on {node}")
+            }
         }
     }
 
     pub fn error(&self) -> ThrottleError {
         let retry = format!("Retry the request after {} seconds.", self.retry_s.max(LEAST_RETRY_S));
         let advice = match self.resource {
-            Resource::DatabaseSize if self.is_back_within_quota() => "",
+            quota if quota.is_quota() && self.is_back_within_quota() => "",
+            Resource::BudgetStorage => {
+                " First make room in any database of the server, with TRUNCATE, DROP, or DELETE and VACUUM FULL, or ask for a larger budget."
+            }
+            Resource::SessionMemory | Resource::BudgetMemory => {
+                " Lower work_mem, or run fewer or smaller queries at once."
+            }
+            Resource::TempFiles | Resource::BudgetTempFiles => {
+                " Run fewer or smaller sorts and joins at once."
+            }
             Resource::DataSpace if self.level == Level::Hard => {
                 " Writes resume when the database has moved, or an operator has made room."
             }
@@ -142,6 +173,7 @@ impl Verdict {
             }
             Resource::TransactionIds => " Writes resume when old transactions have ended and VACUUM has run.",
             Resource::Sessions => " Close idle connections.",
+            Resource::BudgetSessions => " Close idle connections to any database of the server.",
             Resource::Logins => " Keep connections open instead of making new ones.",
             Resource::TransactionAge | Resource::TransactionLog | Resource::TransactionLocks => {
                 " Split the work into smaller transactions."

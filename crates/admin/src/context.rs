@@ -49,6 +49,8 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn reports_by_node(&self) -> ReportsByNode;
     /// From every node that answers within a short deadline.
     async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport>;
+    /// Has every node record the usage that it has measured. Returns those that have not.
+    async fn record_usage(&self) -> Vec<NodeId>;
     /// Which nodes answer within a short deadline.
     async fn reachability(&self) -> Reachability;
     /// See [`quorate_partition_map::MapHandle::recover`].

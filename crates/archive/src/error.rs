@@ -72,7 +72,11 @@ impl From<tokio_postgres::Error> for ArchiveError {
 pub(crate) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> {
-    joined(tokio::task::spawn_blocking(work))
+    joined(tokio::task::spawn_blocking(move || {
+        let result = work();
+        quorate_clock::background::pace();
+        result
+    }))
 }
 
 /// A task's panic is its caller's. Only the runtime's shutdown cancels one, and that ends the caller too.

@@ -79,6 +79,9 @@ fn runtime(name: &str, niceness: Option<i32>) -> io::Result<Handle> {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(2).thread_name(name).enable_all().on_thread_start(move || {
         let _ = rustix::process::setpriority_process(None, niceness.unwrap_or(usual).max(usual));
+        if niceness.is_some() {
+            quorate_clock::background::begin_thread();
+        }
     });
     Ok(Box::leak(Box::new(builder.build()?)).handle().clone())
 }

@@ -1,6 +1,8 @@
 //! The clock of leases and failure detection: `CLOCK_BOOTTIME`. It keeps running while the machine is
 //! suspended, so a suspension cannot extend a lease. Machines compare only differences, never readings.
 
+pub mod background;
+
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 

@@ -272,8 +272,10 @@ impl LimitsConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ThrottleConfig {
-    /// Whether instances get CPU groups once a database on this node has an objective.
+    /// Whether the CPUs are shared among logical servers, and `cpu` and `cpu_max` are enforced.
     pub shares: bool,
+    /// Whether that uses cgroups where they can be written. Otherwise it uses process priorities.
+    pub cgroups: bool,
     /// The processors that promises are checked against; detected if unset.
     pub processors: Option<u32>,
     /// Milliseconds that a statement waits for its turn before it is refused. At most 600000.
@@ -308,6 +310,7 @@ impl Default for ThrottleConfig {
     fn default() -> Self {
         ThrottleConfig {
             shares: true,
+            cgroups: true,
             processors: None,
             queue_wait_ms: 5_000,
             cycle: true,

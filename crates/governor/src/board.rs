@@ -2,12 +2,14 @@
 //! before the call returns.
 
 use super::records::{Attention, Condition, Judged, Ruling, Tenant, Usage};
+use super::siblings::{Siblings, UseReport};
 use parking_lot::Mutex;
+use quorate_clock::boot_now;
 use quorate_config::ThrottleConfig;
-use quorate_model::{DatabaseId, NodeId};
+use quorate_model::{DatabaseId, NodeId, ReplicaReport, ServerId};
 use quorate_proxy::{Gate, Gates};
 use quorate_throttle::{Level, Resource, Terms, Verdict};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -29,7 +31,9 @@ struct Entry {
     usage: Usage,
     gate: Arc<Gate>,
     of_cycles: Vec<Verdict>,
-    of_quota: Option<Verdict>,
+    of_quota: Vec<Verdict>,
+    /// The database's size as the agent knows it, which may be a minute old.
+    reported_bytes: u64,
     changed: Arc<WatchSignals>,
     incidents: BTreeMap<Resource, u64>,
 }
@@ -43,6 +47,9 @@ struct State {
     pressures: Vec<(Resource, Option<Level>)>,
     condition: Condition,
     shares: String,
+    siblings: Siblings,
+    /// The servers whose statements take turns without a limit of their own.
+    crowding: BTreeSet<ServerId>,
 }
 
 pub struct Board {
@@ -61,6 +68,7 @@ pub struct WatchRound {
     pub verdicts: Vec<Verdict>,
     pub attention: Attention,
     pub changed: Arc<WatchSignals>,
+    pub reported_bytes: u64,
 }
 
 /// One database as operators see it.
@@ -92,6 +100,8 @@ impl Board {
                 node: state.node_name.clone(),
                 tenant: entry.tenant.server,
                 objective: entry.tenant.objective,
+                budget: entry.tenant.budget,
+                takes_turns: state.crowding.contains(&entry.tenant.server),
                 verdicts: remote
                     .map(|(_, verdict)| verdict)
                     .chain(&entry.of_cycles)
@@ -115,14 +125,17 @@ impl Board {
             for tenant in tenants {
                 // A gate is replaced when its database's replica here is.
                 let (database, gate) = (tenant.database, self.gates.gate(tenant.database));
-                let entry =
-                    match known.remove(&database).filter(|entry| entry.tenant.replica == tenant.replica) {
-                        Some(entry) => Entry { tenant, gate, ..entry },
-                        None => {
-                            let (usage, of_cycles, changed, incidents) = Default::default();
-                            Entry { tenant, usage, gate, of_cycles, of_quota: None, changed, incidents }
-                        }
-                    };
+                let entry = match known
+                    .remove(&database)
+                    .filter(|entry| entry.tenant.replica == tenant.replica)
+                {
+                    Some(entry) => Entry { tenant, gate, ..entry },
+                    None => {
+                        let (usage, of_cycles, of_quota, reported_bytes, changed, incidents) =
+                            Default::default();
+                        Entry { tenant, usage, gate, of_cycles, of_quota, reported_bytes, changed, incidents }
+                    }
+                };
                 state.entries.insert(database, entry);
             }
         });
@@ -141,10 +154,11 @@ impl Board {
         });
     }
 
-    pub fn post_quota(&self, database: DatabaseId, verdict: Option<Verdict>) {
+    pub fn post_quota(&self, database: DatabaseId, verdicts: Vec<Verdict>) {
         self.change(Some(database), |state| {
             if let Some(entry) = state.entries.get_mut(&database) {
-                entry.of_quota = verdict.map(|verdict| Verdict { node: state.node_name.clone(), ..verdict });
+                let named = |verdict| Verdict { node: state.node_name.clone(), ..verdict };
+                entry.of_quota = verdicts.into_iter().map(named).collect();
             }
         });
     }
@@ -156,6 +170,47 @@ impl Board {
 
     pub fn post_usage(&self, database: DatabaseId, usage: &Usage) {
         self.with_entry(database, |entry| entry.usage.clone_from(usage));
+    }
+
+    pub fn post_reports(&self, reports: &[ReplicaReport]) {
+        for report in reports {
+            self.with_entry(report.database, |entry| {
+                if entry.tenant.replica == report.replica {
+                    entry.reported_bytes = report.size_bytes;
+                }
+            });
+        }
+    }
+
+    /// Charges new WAL to the server's other databases.
+    pub fn post_siblings(&self, from: NodeId, report: UseReport) {
+        let (mut state, now) = (self.state.lock(), boot_now());
+        let mut written: BTreeMap<ServerId, Vec<(DatabaseId, u64)>> = BTreeMap::new();
+        for (server, database, bytes) in state.siblings.record(from, report, now / 1_000_000) {
+            written.entry(server).or_default().push((database, bytes));
+        }
+        for (database, entry) in state.entries.iter().filter(|(_, entry)| entry.tenant.is_primary) {
+            let others =
+                written.get(&entry.tenant.server).into_iter().flatten().filter(|(of, _)| of != database);
+            others.for_each(|(_, bytes)| entry.gate.allowance.log.charge_sibling(*bytes, now));
+        }
+    }
+
+    pub fn with_siblings<T>(&self, work: impl FnOnce(&mut Siblings) -> T) -> T {
+        work(&mut self.state.lock().siblings)
+    }
+
+    /// Reads something of each primary here.
+    pub fn of_primaries<T>(&self, mut read: impl FnMut(&Tenant, &Usage) -> Option<T>) -> Vec<T> {
+        let state = self.state.lock();
+        let primaries = state.entries.values().filter(|entry| entry.tenant.is_primary);
+        primaries.filter_map(|entry| read(&entry.tenant, &entry.usage)).collect()
+    }
+
+    pub fn set_crowding(&self, servers: BTreeSet<ServerId>) {
+        if self.state.lock().crowding != servers {
+            self.change(None, |state| state.crowding = servers);
+        }
     }
 
     pub fn count_incident(&self, database: DatabaseId, resource: Resource) {
@@ -176,7 +231,7 @@ impl Board {
 
     pub fn round(&self, database: DatabaseId) -> Option<WatchRound> {
         let state = self.state.lock();
-        let Entry { tenant, gate, of_cycles, changed, .. } = state.entries.get(&database)?;
+        let Entry { tenant, gate, of_cycles, changed, reported_bytes, .. } = state.entries.get(&database)?;
         let (gate, changed) = (Arc::clone(gate), Arc::clone(changed));
         Some(WatchRound {
             tenant: tenant.clone(),
@@ -184,6 +239,7 @@ impl Board {
             verdicts: of_cycles.clone(),
             attention: state.attention,
             changed,
+            reported_bytes: *reported_bytes,
         })
     }
 

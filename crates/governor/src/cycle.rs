@@ -1,13 +1,13 @@
 //! Runs the throttling cycles of one machine. Pure.
 //!
 //! Space and memory are guarded for everybody, because their end would end instances. A machine that is merely slow
-//! throttles only if one of its databases has an objective.
+//! throttles only if one of its databases has limits.
 
 use super::machine::Readings;
 use super::records::{Attention, Condition, Judged, Ruling};
 use quorate_config::ThrottleConfig;
-use quorate_model::{DatabaseId, Term, Unit};
-use quorate_throttle::cycle::{Bearable, Pressure, ResourceCycle, TenantLoad, Thresholds};
+use quorate_model::{DatabaseId, ServerId, Term, Unit};
+use quorate_throttle::cycle::{Bearable, Pressure, ResourceCycle, ServerCycle, TenantLoad, Thresholds};
 use quorate_throttle::{Level, Resource, Verdict};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ struct Mark {
 
 pub struct Cycle {
     config: ThrottleConfig,
-    machine: BTreeMap<Resource, (ResourceCycle, Option<Pressure>)>,
+    machine: BTreeMap<Resource, (ServerCycle, Option<Pressure>)>,
     /// The space for its log is each instance's own.
     logs: BTreeMap<DatabaseId, ResourceCycle>,
     last_step: Mark,
@@ -38,7 +38,7 @@ pub struct Cycle {
 
 impl Mark {
     /// Each tenant's load of a resource since this mark.
-    fn loads(&self, resource: Resource, now_ms: u64, all: &[Judged]) -> Vec<TenantLoad> {
+    fn loads(&self, resource: Resource, now_ms: u64, all: &[Judged]) -> Vec<(ServerId, TenantLoad)> {
         let load = |now: &Judged| {
             let before = self
                 .tenants
@@ -59,10 +59,13 @@ impl Mark {
                 _ if !tenant.is_primary => 0,
                 Resource::DataReadDelay => rate(usage.read_bytes, before.usage.read_bytes),
                 Resource::Cpu => rate(usage.cpu_ms, before.usage.cpu_ms),
-                _ => usage.memory_bytes,
+                _ => usage.shown(Resource::Memory),
             };
             let promised = tenant.objective.get(Term::Cpu).filter(|_| resource == Resource::Cpu).unwrap_or(0);
-            TenantLoad { database: tenant.database, used, promised, only_if_heavy: !tenant.is_primary }
+            (
+                tenant.server,
+                TenantLoad { tenant: tenant.database, used, promised, only_if_heavy: !tenant.is_primary },
+            )
         };
         all.iter().map(load).collect()
     }
@@ -95,7 +98,7 @@ impl Cycle {
         Cycle {
             config: config.clone(),
             machine: resources
-                .map(|resource| (resource, (ResourceCycle::new(resource, config.cycle_ms()), None)))
+                .map(|resource| (resource, (ServerCycle::new(resource, config.cycle_ms()), None)))
                 .into(),
             logs: BTreeMap::new(),
             last_step: Mark::default(),
@@ -107,8 +110,11 @@ impl Cycle {
 
     /// `now_ms` never goes back; `date_ms` is the wall clock.
     pub fn step(&mut self, now_ms: u64, date_ms: u64, readings: &Readings, all: &[Judged]) -> Ruling {
-        let has_objectives = all.iter().any(|judged| !judged.tenant.objective.is_empty());
-        let mut attention = Attention { has_objectives, ..Attention::default() };
+        let has_objectives = all.iter().any(|judged| judged.tenant.has_limits());
+        let is_shared =
+            has_objectives || all.iter().any(|judged| judged.tenant.server != all[0].tenant.server);
+        let is_cpu_busy = readings.cpu_percent > Some(self.config.cpu_soft_percent);
+        let mut attention = Attention { has_objectives, is_shared, is_cpu_busy, ..Attention::default() };
         if !self.config.cycle {
             return Ruling { attention, ..Ruling::default() };
         }
@@ -168,7 +174,6 @@ impl Cycle {
             .map(|(free, thresholds)| {
                 Duration::from_millis((free.saturating_sub(thresholds.hard) >> 20).clamp(100, 1_000))
             });
-        attention.memory = memory.is_some_and(|(available, thresholds)| available < 2 * thresholds.soft);
         for (resource, reading) in [(Resource::DataSpace, space), (Resource::Memory, memory)] {
             let Some((cycle, pressure)) = self.machine.get_mut(&resource) else { continue };
             let evaluate =
@@ -216,10 +221,10 @@ impl Cycle {
             cycle.step(now_ms, *pressure, &self.last_cycle.loads(resource, now_ms, all));
         }
         let mut known = std::mem::take(&mut self.logs);
-        for (judged, load) in all.iter().zip(self.last_cycle.loads(Resource::LogSpace, now_ms, all)) {
-            if judged.tenant.is_primary && !judged.tenant.objective.is_empty() {
+        for (judged, (_, load)) in all.iter().zip(self.last_cycle.loads(Resource::LogSpace, now_ms, all)) {
+            if judged.tenant.is_primary && judged.tenant.has_limits() {
                 let mut cycle = known
-                    .remove(&load.database)
+                    .remove(&load.tenant)
                     .unwrap_or_else(|| ResourceCycle::new(Resource::LogSpace, config.cycle_ms()));
                 cycle.step(
                     now_ms,
@@ -229,7 +234,7 @@ impl Cycle {
                     ),
                     &[load],
                 );
-                self.logs.insert(load.database, cycle);
+                self.logs.insert(load.tenant, cycle);
             }
         }
         self.last_cycle = Mark::new(now_ms, all);
@@ -238,12 +243,15 @@ impl Cycle {
     fn verdicts(&mut self, now_ms: u64, date_ms: u64) -> Vec<(DatabaseId, Verdict)> {
         let known = std::mem::take(&mut self.dates);
         let mut verdicts = Vec::new();
-        for cycle in self.machine.values().map(|(cycle, _)| cycle).chain(self.logs.values()) {
-            for (database, sanction) in cycle.sanctions() {
+        let of_machine =
+            self.machine.iter().map(|(resource, (cycle, _))| (*resource, Vec::from_iter(cycle.sanctions())));
+        let of_logs = self.logs.values().map(|cycle| (cycle.resource(), Vec::from_iter(cycle.sanctions())));
+        for (resource, sanctions) in of_machine.chain(of_logs) {
+            for (database, sanction) in sanctions {
                 let Some(judged) = self.last_step.tenants.get(&database) else { continue };
                 let since_ms = known.get(&sanction.since_ms).copied().unwrap_or(date_ms);
                 self.dates.insert(sanction.since_ms, since_ms);
-                let (resource, level) = (cycle.resource(), sanction.level);
+                let level = sanction.level;
                 let verdict = Verdict {
                     database: judged.tenant.name.clone(),
                     node: String::new(),
@@ -282,13 +290,18 @@ mod tests {
                     grown_bytes: total,
                     read_bytes: total,
                     cpu_ms: total >> 16,
-                    memory_bytes: 10 * load,
+                    shown: [(Resource::Memory, 10 * load)].into(),
                     needed_log_bytes,
                     log_budget_bytes: 100 * GB,
                     ..Usage::default()
                 };
-                let tenant =
-                    Tenant { database: DatabaseId(id), objective, is_primary: true, ..Tenant::default() };
+                let tenant = Tenant {
+                    database: DatabaseId(id),
+                    server: ServerId(id),
+                    objective,
+                    is_primary: true,
+                    ..Tenant::default()
+                };
                 Judged { tenant, usage, log_position: Some(total), ..Judged::default() }
             };
             cycle.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))

@@ -1,10 +1,13 @@
-//! The governors' messages (`Service::Throttle`): verdicts on secondaries, and reports for operators. Since 0.5.
+//! The governors' messages (`Service::Throttle`): verdicts on secondaries, the use of budgets, and reports for operators.
+//! Since 0.5.
 
 use super::board::Board;
+use super::metering::UsageMeter;
 use super::records::Condition;
+use super::siblings::UseReport;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
-use quorate_model::{DatabaseId, NodeId, PartitionMap};
+use quorate_model::{DatabaseId, Extensible, NodeId, PartitionMap};
 use quorate_throttle::{Mode, Resource, Verdict};
 use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -21,6 +24,10 @@ enum ThrottleRequest {
     Report {
         with_databases: bool,
     },
+    /// Since 0.9, like the next.
+    Use(Extensible<UseReport>),
+    /// The answer tells whether the map has all the usage that the node has measured.
+    RecordUsage,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,10 +50,10 @@ pub struct DatabaseThrottle {
     pub incidents: BTreeMap<Resource, u64>,
 }
 
-struct ThrottleService(Arc<Board>);
+struct ThrottleService(Arc<Board>, Arc<UsageMeter>);
 
-pub(super) fn serve(peers: &Peers, board: &Arc<Board>) {
-    peers.register(Service::Throttle, Arc::new(ThrottleService(Arc::clone(board))));
+pub(super) fn serve(peers: &Peers, board: &Arc<Board>, meter: &Arc<UsageMeter>) {
+    peers.register(Service::Throttle, Arc::new(ThrottleService(Arc::clone(board), Arc::clone(meter))));
 }
 
 #[async_trait::async_trait]
@@ -59,6 +66,11 @@ impl Handler for ThrottleService {
                 board.post_remote(from, verdicts);
                 return Ok(Bytes::new());
             }
+            ThrottleRequest::Use(Extensible(report)) => {
+                board.post_siblings(from, report);
+                return Ok(Bytes::new());
+            }
+            ThrottleRequest::RecordUsage => return Ok(encode(&self.1.record().await)),
         };
         let (shares, condition) = (board.shares(), board.condition());
         let mut report = ThrottleReport { shares, condition, ..ThrottleReport::default() };
@@ -67,7 +79,9 @@ impl Handler for ThrottleService {
             for view in board.views(unix_ms()) {
                 let (lane, mut used) = (&view.gate.allowance.lane, view.usage.shown);
                 used.insert(Resource::Workers, (lane.active() + lane.waiting()).into());
-                used.retain(|_, _| view.tenant.is_primary);
+                used.retain(|resource, _| {
+                    view.tenant.is_primary && (view.tenant.is_upgraded || *resource < Resource::ReplayLag)
+                });
                 let throttle = DatabaseThrottle {
                     used,
                     own_places: lane.share(),
@@ -93,6 +107,22 @@ pub async fn ask(
         Some((*node, decode(&peers.call(*node, Service::Throttle, request, deadline).await.ok()?).ok()?))
     });
     futures::future::join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Has every node record its usage in the map. Returns those that have not.
+pub async fn record_usage(peers: &Peers, map: &PartitionMap, deadline: Duration) -> Vec<NodeId> {
+    let calls = map.nodes.keys().map(|node| async move {
+        let reply =
+            peers.call(*node, Service::Throttle, encode(&ThrottleRequest::RecordUsage), deadline).await;
+        (reply.ok().and_then(|reply| decode(&reply).ok()) != Some(true)).then_some(*node)
+    });
+    futures::future::join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Waits for no answer, because reports are repeated.
+pub(super) fn send_use(peers: &Arc<Peers>, node: NodeId, report: UseReport) {
+    let (peers, request) = (Arc::clone(peers), encode(&ThrottleRequest::Use(Extensible(report))));
+    tokio::spawn(async move { peers.call(node, Service::Throttle, request, SEND_DEADLINE).await });
 }
 
 pub(super) struct VerdictSender {

@@ -2,7 +2,7 @@
 
 use quorate_reconfig_agent::instance::no_links;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -29,33 +29,43 @@ impl FileSizes {
         let is_tenants = |entry: &fs::DirEntry| {
             entry.file_name().to_str().and_then(|name| name.parse().ok()) >= Some(FIRST_NORMAL_OID)
         };
-        // `pgsql_tmp1234.0`, or a directory of that name for a parallel query.
-        let owner = |entry: fs::DirEntry| {
-            entry.file_name().to_str()?.strip_prefix(TEMP)?.split('.').next()?.parse().ok()
-        };
+        let temp = temp_files(data);
         FileSizes {
             database: entries(&base)
                 .filter(is_tenants)
-                .map(|entry| size(&base.join(entry.file_name()), 0))
+                .map(|entry| size(&base.join(entry.file_name())))
                 .sum(),
-            temp: size(&base.join(TEMP), 1),
-            log: size(wal, 0),
-            spilling: entries(&base.join(TEMP)).filter_map(owner).collect(),
+            temp: temp.values().sum(),
+            log: size(wal),
+            spilling: temp.into_keys().collect(),
         }
     }
+}
+
+/// Blocking. The bytes of each process's temporary files: `pgsql_tmp1234.0`, or a directory of that name for a parallel query.
+pub fn temp_files(data: &Path) -> BTreeMap<u32, u64> {
+    let (directory, mut sizes) = (data.join("base").join(TEMP), BTreeMap::new());
+    for entry in entries(&directory) {
+        let owner = || entry.file_name().to_str()?.strip_prefix(TEMP)?.split('.').next()?.parse().ok();
+        *sizes.entry(owner().unwrap_or(0)).or_default() += entry_size(&directory, &entry, true);
+    }
+    sizes
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     no_links::read_dir(directory).into_iter().flatten().flatten()
 }
 
-fn size(directory: &Path, depth: u32) -> u64 {
-    let of = |entry: fs::DirEntry| match entry.metadata() {
+fn size(directory: &Path) -> u64 {
+    entries(directory).map(|entry| entry_size(directory, &entry, false)).sum()
+}
+
+fn entry_size(directory: &Path, entry: &fs::DirEntry, descends: bool) -> u64 {
+    match entry.metadata() {
         Ok(found) if found.is_file() => found.len(),
-        Ok(found) if found.is_dir() && depth > 0 => size(&directory.join(entry.file_name()), depth - 1),
+        Ok(found) if found.is_dir() && descends => size(&directory.join(entry.file_name())),
         _ => 0,
-    };
-    entries(directory).map(of).sum()
+    }
 }
 
 /// Frees all but the end of an instance's log, to which PostgreSQL adds a long report for each `out of memory`. Offsets

@@ -65,8 +65,7 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
         };
         for (key, old) in before.iter().filter(|(key, old)| is_eased(key, old)) {
             // A quota goes on at the next primary.
-            if key.1 != Resource::DatabaseSize || board.tenant(key.0).is_some_and(|tenant| tenant.is_primary)
-            {
+            if !key.1.is_quota() || board.tenant(key.0).is_some_and(|tenant| tenant.is_primary) {
                 events.extend(event(&board, key.0, old, EventKind::Unthrottled));
             }
         }
@@ -85,7 +84,11 @@ fn event(board: &Board, database: DatabaseId, verdict: &Verdict, kind: EventKind
         && verdict.mode == Mode::None
         && !matches!(
             verdict.resource,
-            Resource::DatabaseSize | Resource::Memory | Resource::DataReadDelay | Resource::ReplayLag
+            Resource::DatabaseSize
+                | Resource::BudgetStorage
+                | Resource::Memory
+                | Resource::DataReadDelay
+                | Resource::ReplayLag
         )
     {
         return None;

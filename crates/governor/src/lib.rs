@@ -3,7 +3,7 @@
 //!
 //! A [`watcher`] for each replica writes its use on the [`board`] and enforces the limits that concern it alone. The
 //! [`cycle`] evaluates the whole machine from the board. Its verdicts on secondaries go to their primaries'
-//! nodes by the [`exchange`].
+//! nodes by the [`exchange`]. For a server's budget, [`sibling_reports`] tell its nodes what its other databases use.
 
 mod board;
 mod cycle;
@@ -11,14 +11,20 @@ pub mod exchange;
 mod files;
 mod incidents;
 pub mod machine;
+mod metering;
+mod oversized;
 mod records;
 mod relief;
 mod replay_lag;
 mod shares;
+mod sibling_reports;
+mod siblings;
+mod usage_file;
 mod victims;
 mod watcher;
 mod wraparound;
 
+pub use metering::UsageMeter;
 pub use records::Condition;
 pub use shares::clean_up;
 
@@ -28,7 +34,7 @@ use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_config::ThrottleConfig;
 use quorate_model::disk::replica_disk;
-use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Term};
+use quorate_model::{Feature, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Term};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
@@ -60,23 +66,24 @@ pub struct GovernorParts {
     pub condition: watch::Sender<Condition>,
 }
 
-pub fn start(parts: GovernorParts, stop: &CancellationToken) {
+pub fn start(parts: GovernorParts, stop: &CancellationToken) -> Arc<UsageMeter> {
     let board =
         Arc::new(Board::new(parts.node, &parts.config, machine::millicores(&parts.config), &parts.gates));
     let shares = shares::open(&board);
-    exchange::serve(&parts.peers, &board);
+    let meter = Arc::new(UsageMeter::new(Arc::clone(&board), parts.map.clone()));
+    exchange::serve(&parts.peers, &board, &meter);
     let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };
     // The first sessions must find their limits.
     governor.follow(&governor.parts.map.last_known());
-    let GovernorParts { map, peers, condition, .. } = &governor.parts;
+    let GovernorParts { map, peers, condition, agent, .. } = &governor.parts;
     let relief = relief::run(Arc::clone(&board), map.clone(), Arc::clone(peers), condition.clone());
     let incidents = incidents::record(Arc::clone(&board), governor.parts.map.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(futures::future::join4(
-        governor.run(),
-        incidents,
-        shares,
-        relief,
-    )));
+    let reports = sibling_reports::run(Arc::clone(&board), map.clone(), Arc::clone(peers), agent.clone());
+    let (usage_file, metered) = (usage_file::run(Arc::clone(&board), agent.clone()), Arc::clone(&meter));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        tokio::join!(governor.run(), incidents, shares, relief, reports, usage_file, metered.run())
+    }));
+    meter
 }
 
 struct Governor {
@@ -124,6 +131,7 @@ impl Governor {
     /// Gives each local replica its objective and a watcher.
     fn follow(&mut self, map: &PartitionMap) {
         let GovernorParts { node, agent, gates, .. } = &self.parts;
+        let is_upgraded = map.supports(Feature::Budgets);
         let tenants = map.databases.on_node(*node).filter_map(|database| {
             let replica = database.replicas_on(*node).max()?;
             let (name, objective) = (map.full_name(database), map.objective(database));
@@ -134,7 +142,10 @@ impl Governor {
                 replica,
                 name,
                 objective,
+                budget: map.budget(database.server),
                 is_primary,
+                is_learner: database.learners().any(|learner| learner == replica),
+                is_upgraded,
                 replay_limit: replay_lag::limit(map, database, replica),
             })
         });
@@ -166,6 +177,7 @@ impl Governor {
         // The secondaries of a full disk are given up and rebuilt, and their databases must go on without them.
         let is_lost = replica_disk(&self.parts.agent.disks()).is_some_and(|disk| disk.state.is_unwritable());
         let reports = self.parts.agent.reports();
+        self.board.post_reports(&reports);
         let mut judged = self.board.judged();
         judged.retain(|judged| judged.tenant.is_primary || !is_lost);
         for judged in &mut judged {

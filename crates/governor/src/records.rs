@@ -16,28 +16,56 @@ pub struct Tenant {
     /// `server.database`
     pub name: String,
     pub objective: Objective,
+    /// Its server's.
+    pub budget: Objective,
     pub is_primary: bool,
+    /// A new copy, which does not vote yet.
+    pub is_learner: bool,
+    /// Every node can read the verdicts of this release.
+    pub is_upgraded: bool,
     /// Of a replica that writers are slowed for: how long its backlog may take, and whether it is a new copy.
     pub replay_limit: Option<(u64, bool)>,
 }
 
-/// What a watcher has measured. The first three only grow.
+impl Tenant {
+    pub fn has_limits(&self) -> bool {
+        !self.objective.is_empty() || self.budget != Objective::default()
+    }
+}
+
+/// What a watcher has measured. The first four only grow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub grown_bytes: u64,
     pub read_bytes: u64,
     pub cpu_ms: u64,
+    pub wal_bytes: u64,
     /// The directory of the log has just grown; otherwise new log only recycles old.
     pub log_grows: bool,
-    pub memory_bytes: u64,
     pub needed_log_bytes: u64,
     /// The WAL that its disk has room for.
     pub log_budget_bytes: u64,
     pub postmaster: Option<u32>,
-    /// The tenant's own.
-    pub backends: BTreeSet<u32>,
+    /// The tenant's backends and parallel workers, each with the backend of its session.
+    pub backends: BTreeMap<u32, u32>,
+    pub has_had_workers: bool,
+    /// Those that have used a CPU in the last second, how many of them want one now, and how much they got.
+    pub busy: BTreeSet<u32>,
+    pub runnable: usize,
+    pub session_millicores: u64,
+    /// WAL senders that copy the database to a new replica.
+    pub base_backups: BTreeSet<u32>,
+    /// The bytes of each session, by its backend.
+    pub session_memory: BTreeMap<u32, u64>,
+    pub session_temp_files: BTreeMap<u32, u64>,
     /// For `SHOW THROTTLE`, in each resource's unit.
     pub shown: BTreeMap<Resource, u64>,
+}
+
+impl Usage {
+    pub fn shown(&self, resource: Resource) -> u64 {
+        self.shown.get(&resource).copied().unwrap_or(0)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -54,8 +82,10 @@ pub struct Judged {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attention {
     pub has_objectives: bool,
+    /// Several servers are here, or somebody has limits.
+    pub is_shared: bool,
+    pub is_cpu_busy: bool,
     pub space_every: Option<Duration>,
-    pub memory: bool,
     pub is_short_of_memory: bool,
 }
 

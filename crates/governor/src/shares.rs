@@ -1,33 +1,51 @@
-//! Keeps the instances in their CPU groups. The groups are made when the first database here gets an objective.
+//! Shares the CPUs among logical servers, by cgroups or else by process priorities. Nothing is done on a node that has
+//! only ever had one server without limits.
 
 use super::board::Board;
 use super::records::Judged;
-use quorate_model::Term;
-use quorate_model::promises::Promised;
-use quorate_proxy::Gates;
-use quorate_throttle::cgroup::{CgroupVersion, CpuGroups, CpuShare, weights};
+use quorate_clock::background;
+use quorate_model::{ServerId, Term};
+use quorate_throttle::cgroup::{self, CgroupVersion, CpuClaim, CpuGroup, CpuGroups, CpuShare};
+use quorate_throttle::{priorities, process};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const PACE: Duration = Duration::from_millis(250);
+/// That of the measurements.
+const CORRECT_EVERY: Duration = Duration::from_secs(1);
+/// Priorities cannot balance more statements than this on each CPU, so a server that runs them takes turns.
+const CROWD_PER_CORE: u64 = 16;
+const CROWDING_LASTS: Duration = Duration::from_secs(10);
 
-/// Finds out whether groups can be made, and returns the task that keeps them.
+type Shares = BTreeMap<CpuGroup, CpuShare>;
+
+#[derive(Default)]
+struct ShareKeeper {
+    groups: Option<CpuGroups>,
+    /// The quotas of those who use parallel workers, and when each was set.
+    quotas: BTreeMap<CpuGroup, (u64, Instant)>,
+    /// Of the backends that were made nicer.
+    niceness: BTreeMap<u32, i32>,
+    /// When each server last ran too many statements.
+    crowding: BTreeMap<ServerId, Instant>,
+}
+
+/// Finds out whether groups can be made, and returns the task that keeps the shares.
 pub fn open(board: &Arc<Board>) -> impl Future<Output = ()> + use<> {
-    let opened =
-        if board.config.shares { CpuGroups::open() } else { Err("throttle.shares is off".to_owned()) };
+    let opened = match (board.config.shares, board.config.cgroups) {
+        (false, _) => Err("throttle.shares is off".to_owned()),
+        (_, false) => Err("throttle.cgroups is off".to_owned()),
+        _ => CpuGroups::open(),
+    };
     board.set_shares(match &opened {
         Ok(groups) => name(groups),
         Err(why) => {
-            tracing::info!("cpu and cpu_max of objectives have no effect on this node: {why}");
+            tracing::info!("cpu and cpu_max have no effect on this node: {why}");
             format!("none: {why}")
         }
     });
-    let board = Arc::clone(board);
-    async move {
-        if let Ok(groups) = opened {
-            keep(board, groups).await;
-        }
-    }
+    keep(Arc::clone(board), ShareKeeper { groups: opened.ok(), ..ShareKeeper::default() })
 }
 
 /// Removes this daemon's groups, once its instances have ended.
@@ -39,49 +57,125 @@ fn name(groups: &CpuGroups) -> String {
     if groups.version() == CgroupVersion::V1 { "cgroup v1" } else { "cgroup v2" }.to_owned()
 }
 
-async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
+async fn keep(board: Arc<Board>, mut keeper: ShareKeeper) {
     let mut has_begun = false;
-    loop {
+    while board.config.shares {
         tokio::time::sleep(PACE).await;
-        has_begun |= board.attention().has_objectives;
-        if !has_begun {
-            continue;
-        }
-        let (all, millicores) = (board.judged(), board.millicores);
-        let gates = Arc::clone(&board.gates);
-        // Moving a process takes the kernel some milliseconds.
-        let placing =
-            tokio::task::spawn_blocking(move || (place(&mut groups, &gates, &all, millicores), groups));
-        let Ok((placed, back)) = placing.await else { return };
-        groups = back;
-        let now = placed.as_ref().map_or_else(|error| format!("failing: {error}"), |()| name(&groups));
-        if now != board.shares() {
-            tracing::warn!("processor shares: {now}");
-            board.set_shares(now);
+        has_begun |= board.attention().is_shared;
+        if has_begun {
+            // Moving a process takes the kernel some milliseconds.
+            let board = Arc::clone(&board);
+            let Ok(back) = tokio::task::spawn_blocking(move || keeper.step(&board)).await else { return };
+            keeper = back;
         }
     }
 }
 
-fn place(groups: &mut CpuGroups, gates: &Gates, all: &[Judged], millicores: u64) -> std::io::Result<()> {
-    groups.build(weights::of_daemon(millicores))?;
-    groups.retain(|replica| all.iter().any(|judged| judged.tenant.replica == replica));
-    let promises: Vec<Option<u64>> =
-        all.iter().map(|judged| judged.tenant.objective.get(Term::Cpu)).collect();
-    let promised = all.iter().fold(Promised::default(), |sum, Judged { tenant, .. }| {
-        sum.plus(&tenant.objective, tenant.is_primary)
-    });
-    let mut outcome = Ok(());
-    for (Judged { tenant, usage, .. }, weight) in
-        all.iter().zip(weights::weights(millicores.saturating_sub(promised.millicores), &promises))
-    {
-        let Some(postmaster) = usage.postmaster else { continue };
-        let share = CpuShare { weight, max_millicores: tenant.objective.get(Term::CpuMax) };
-        let placed = groups.place(tenant.replica, postmaster, share);
-        if let Some(gate) = gates.find(tenant.database) {
-            gate.set_cpu_group(groups.sessions_group(tenant.replica));
+impl ShareKeeper {
+    fn step(mut self, board: &Board) -> ShareKeeper {
+        let all = board.judged();
+        let claim = |Judged { tenant, .. }: &Judged| CpuClaim {
+            server: tenant.server,
+            replica: tenant.replica,
+            is_primary: tenant.is_primary,
+            promised: tenant.objective.get(Term::Cpu),
+            max_millicores: tenant.objective.get(Term::CpuMax),
+        };
+        let budgets =
+            BTreeMap::from_iter(all.iter().map(|of| (of.tenant.server, of.tenant.budget.get(Term::CpuMax))));
+        let claims = Vec::from_iter(all.iter().map(claim));
+        let mut shares = cgroup::shares(board.millicores, &claims, |server| *budgets.get(&server)?);
+        // The daemon's threads get half of the background's share, which is in hundredths.
+        let of_background = shares.get(&CpuGroup::Background).map(|share| share.weight * 5);
+        background::set_share(of_background.filter(|_| board.attention().is_cpu_busy));
+        self.correct_quotas(&mut shares, &all);
+        if let Some(groups) = &mut self.groups {
+            let now = place(groups, board, &shares, &all)
+                .map_or_else(|error| format!("failing: {error}"), |()| name(groups));
+            if now != board.shares() {
+                tracing::warn!("processor shares: {now}");
+                board.set_shares(now);
+            }
+        } else {
+            self.set_priorities(board, &all, budgets.len() > 1);
         }
-        outcome =
-            outcome.and(placed.and_then(|()| groups.place_sessions(tenant.replica, usage.backends.clone())));
+        self
     }
-    outcome
+
+    fn correct_quotas(&mut self, shares: &mut Shares, all: &[Judged]) {
+        let mut uses: BTreeMap<CpuGroup, (u64, bool)> = BTreeMap::new();
+        for Judged { tenant, usage, .. } in all {
+            for group in [CpuGroup::Server(tenant.server), CpuGroup::Sessions(tenant.server, tenant.replica)]
+            {
+                let (used, has_workers) = uses.entry(group).or_default();
+                (*used, *has_workers) =
+                    (*used + usage.session_millicores, *has_workers || usage.has_had_workers);
+            }
+        }
+        let before = std::mem::take(&mut self.quotas);
+        for (group, (used, _)) in uses.into_iter().filter(|(_, (_, has_workers))| *has_workers) {
+            let Some(limit) = shares.get_mut(&group).and_then(|share| share.max_millicores.as_mut()) else {
+                continue;
+            };
+            let quota = match before.get(&group) {
+                Some(&(quota, at)) if at.elapsed() < CORRECT_EVERY => (quota.min(*limit), at),
+                Some(&(quota, _)) => (cgroup::corrected_quota(quota, *limit, used), Instant::now()),
+                None => (*limit, Instant::now()),
+            };
+            self.quotas.insert(group, quota);
+            *limit = quota.0;
+        }
+    }
+
+    /// Failures are expected: backends end, and without the right to it no priority rises again.
+    fn set_priorities(&mut self, board: &Board, all: &[Judged], has_neighbours: bool) {
+        let mut loads: BTreeMap<ServerId, (usize, usize)> = BTreeMap::new();
+        for Judged { tenant, usage, .. } in
+            all.iter().filter(|of| has_neighbours && !of.usage.busy.is_empty())
+        {
+            let (runnable, requests) = loads.entry(tenant.server).or_default();
+            *runnable += usage.runnable;
+            *requests += board.gates.find(tenant.database).map_or(0, |gate| gate.requests().0);
+        }
+        let before = std::mem::take(&mut self.niceness);
+        for Judged { tenant, usage, .. } in all {
+            let runnable = loads.get(&tenant.server).map_or(0, |(runnable, _)| *runnable);
+            let wanted = priorities::niceness(runnable, board.millicores);
+            for pid in usage.backends.keys() {
+                let known = before.get(pid).copied().unwrap_or(0);
+                let niceness = if usage.busy.contains(pid) { wanted } else { known.min(wanted) };
+                if niceness != known {
+                    let _ = process::set_niceness(*pid, niceness);
+                }
+                self.niceness.extend((niceness > 0).then_some((*pid, niceness)));
+            }
+        }
+        let cores = board.millicores.div_ceil(1_000);
+        let crowds = |(runnable, requests): (usize, usize)| {
+            runnable as u64 > cores && requests as u64 > CROWD_PER_CORE * cores
+        };
+        self.crowding.extend(
+            loads.into_iter().filter(|(_, load)| crowds(*load)).map(|(server, _)| (server, Instant::now())),
+        );
+        self.crowding.retain(|_, at| at.elapsed() < CROWDING_LASTS);
+        board.set_crowding(self.crowding.keys().copied().collect());
+    }
+}
+
+fn place(groups: &mut CpuGroups, board: &Board, shares: &Shares, all: &[Judged]) -> std::io::Result<()> {
+    groups.set_shares(shares)?;
+    let (mut postmasters, mut exceptions) = (Vec::new(), Vec::new());
+    for Judged { tenant, usage, .. } in all {
+        let (system, sessions) =
+            (CpuGroup::System(tenant.server), CpuGroup::Sessions(tenant.server, tenant.replica));
+        postmasters.extend(
+            usage.postmaster.map(|pid| (pid, if tenant.is_learner { CpuGroup::Background } else { system })),
+        );
+        exceptions.extend(usage.backends.keys().map(|pid| (*pid, sessions)));
+        exceptions.extend(usage.base_backups.iter().map(|pid| (*pid, CpuGroup::Background)));
+        if let Some(gate) = board.gates.find(tenant.database) {
+            gate.set_cpu_group(Some(groups.directory(sessions)));
+        }
+    }
+    groups.place(&postmasters, &exceptions)
 }

@@ -175,13 +175,14 @@ pub enum Command {
     Tenant(TenantCommand),
     /// Since 0.8.
     Backup(BackupCommand),
-    /// Since 0.9.
+    /// Since 0.9, like the command below.
     BeginPatientSwitchover {
         database: DatabaseId,
         to: Option<NodeId>,
         options: crate::Extensible<crate::SwitchoverOptions>,
         now_ms: u64,
     },
+    RecordUsage(crate::usage::UsageBatch),
 }
 
 /// A change of one database's record, compare-and-set on its version.

@@ -26,6 +26,7 @@ pub mod shared;
 mod sql_error;
 pub mod suggest;
 pub mod tenants;
+pub mod usage;
 
 pub use access::{AccessCommand, OperatorRole, TlsRule};
 pub use allow::{AllowError, AllowList};

@@ -7,6 +7,7 @@ use crate::backups::BackupState;
 use crate::facts::{FactKey, FactValue};
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::tenants::TenantState;
+use crate::usage::UsageHistory;
 use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
     Objectives, Operation, OperationId, Roster, Server, ServerId,
@@ -60,6 +61,7 @@ pub struct PartitionMap {
     pub access: CopyOnWrite<AccessState>,
     pub tenants: TenantState,
     pub backups: BackupState,
+    pub usage: UsageHistory,
 }
 
 impl PartitionMap {

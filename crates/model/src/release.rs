@@ -42,6 +42,8 @@ features! {
     Repair: 0, 9, replayed: false;
     /// New secrets for all nodes.
     Rotation: 0, 9, replayed: false;
+    /// Budgets of logical servers, and their daily usage.
+    Budgets: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

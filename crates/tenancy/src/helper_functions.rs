@@ -1,4 +1,5 @@
-//! The functions that rewritten statements call. See [`quorate_proxy::sql::server`].
+//! The functions that rewritten statements call (see [`quorate_proxy::sql::server`]), and the one that shows a tenant
+//! its use.
 //!
 //! Tenants can call them too, so they check everything themselves.
 
@@ -10,7 +11,7 @@ use quorate_proxy::sql::server::{EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FU
 use tokio_postgres::Client;
 
 /// The functions' comment. Another one has them replaced in every database.
-const EDITION: &str = "Quorate, edition 1";
+const EDITION: &str = "Quorate, edition 2";
 
 /// Installs what is missing in the client's database, and returns the extensions there.
 pub async fn install(client: &Client, admin: &str) -> Result<Vec<String>, SqlError> {
@@ -29,6 +30,7 @@ pub async fn install(client: &Client, admin: &str) -> Result<Vec<String>, SqlErr
     );
     if !is_equipped {
         let mut sql = include_str!("helper_functions/extensions.sql").to_owned();
+        sql += include_str!("helper_functions/usage.sql");
         if lends_roles {
             sql += include_str!("helper_functions/roles.sql");
         }
@@ -40,6 +42,7 @@ pub async fn install(client: &Client, admin: &str) -> Result<Vec<String>, SqlErr
             ("{extension_function}", EXTENSION_FUNCTION.to_owned()),
             ("{role_function}", ROLE_FUNCTION.to_owned()),
             ("{offered}", OFFERED_EXTENSIONS.join(",")),
+            ("{usage_file}", quorate_model::usage::USAGE_FILE.to_owned()),
             ("{edition}", EDITION.to_owned()),
             ("{lender}", ROLE_LENDER.to_owned()),
             ("{foreign}", foreign_role(admin)),

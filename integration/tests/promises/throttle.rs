@@ -1,14 +1,17 @@
-//! Promise: a database gets what its objective says and no more, a machine in danger stops those who endanger it, and
-//! clients and operators are told why.
+//! Promise: servers share a node fairly, a database gets its objective and a server its budget and no more, a machine in
+//! danger stops those who endanger it, and clients and operators are told why.
 
+mod budget;
+mod fairness;
 mod limits;
 mod machine;
+mod parallel;
 mod queue;
 pub mod quota;
 
 use anyhow::Context;
 use quorate_integration::admin::AdminRow;
-use quorate_integration::throttling::move_primary;
+use quorate_integration::throttling::{add_database, move_primary};
 use quorate_integration::{
     AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, size, wait, with_cluster,
 };
@@ -45,6 +48,16 @@ impl Tenant<'_> {
         move_primary(cluster, DEMO_DATABASE, "n1").await?;
         let (here, there) = (cluster.node("n1")?, cluster.node("n2")?);
         Ok(Tenant { cluster, admin: AdminClient::open([here]).await?, ports: [here.app(), there.app()] })
+    }
+
+    /// Says so if there are none.
+    async fn has_cgroups(&self) -> anyhow::Result<bool> {
+        let shares = self.admin.rows("SHOW NODES").await?[0].text("shares")?;
+        if !shares.starts_with("cgroup v") {
+            anyhow::ensure!(shares.starts_with("none: "), "{shares}");
+            eprintln!("no CPU groups here ({shares})");
+        }
+        Ok(shares.starts_with("cgroup v"))
     }
 
     /// For steps that wait for each port in turn. The quick size takes only the way through another node.
@@ -114,8 +127,43 @@ fn a_database_gets_its_objective_and_no_more() {
         limits::paced_writers(&tenant).await.context("paced writers")?;
         limits::transactions(&tenant).await.context("transactions")?;
         limits::processors(&tenant).await.context("processors")?;
+        parallel::memory_and_files(&tenant).await.context("parallel queries")?;
         queue::run(&tenant).await.context("the queue")?;
         quota::run(&tenant).await.context("the quota")
+    });
+}
+
+#[test]
+fn the_databases_of_a_server_share_its_budget_and_its_cpus() {
+    with_cluster(three_patient_nodes(&[]), async |cluster| {
+        let tenant = Tenant::of(cluster).await?;
+        let more = add_database(cluster, "demo", "more", "n1").await?;
+        fairness::equal_shares(&tenant, &more).await.context("equal shares")?;
+        budget::run(&tenant, &more).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn without_cgroups_priorities_and_the_queue_share_the_cpus() {
+    // The demo's file has no line for `processors` to replace.
+    with_cluster(three_patient_nodes(&[("cgroups", "false\nprocessors = 1")]), async |cluster| {
+        let tenant = Tenant::of(cluster).await?;
+        fairness::equal_shares(&tenant, &add_database(cluster, "demo", "more", "n1").await?).await?;
+        fairness::crowd_takes_turns(&tenant).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn neither_parallel_workers_nor_new_replicas_escape_the_shares() {
+    with_cluster(ClusterOptions { nodes: 4, ..three_patient_nodes(&[]) }, async |cluster| {
+        let tenant = Tenant::of(cluster).await?;
+        if tenant.has_cgroups().await? {
+            parallel::short_workers(&tenant).await.context("short workers")?;
+            fairness::copies_run_in_the_background(&tenant).await.context("a new replica")?;
+        }
+        Ok(())
     });
 }
 

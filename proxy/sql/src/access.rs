@@ -69,6 +69,9 @@ impl Access {
         match read(false) {
             // The session's `standard_conforming_strings` decides where its statements end.
             (access, true) if read(true).0 != access => Access::ANYTHING,
+            (access, _) if access.data == DataAccess::Procedure && crate::server::is_rewritten_drop(text) => {
+                Access { data: DataAccess::Frees, ..access }
+            }
             (access, _) => access,
         }
     }

@@ -10,7 +10,7 @@ mod rewrite;
 pub use order::{DatabaseStatement, StatementSyntaxError};
 pub use rewrite::{
     BY_ITSELF, EXTENSION_FUNCTION, NOTICE_PREFIX, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext,
-    ServerRewrite, may_concern_server, rewrite,
+    ServerRewrite, is_rewritten_drop, may_concern_server, rewrite,
 };
 
 // Their names in release 0.8.

@@ -4,9 +4,9 @@ use super::queries::{GateQueries, GateQueryError};
 use super::{Gate, OpenGate};
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
-use quorate_model::{SqlError, Term};
+use quorate_model::SqlError;
 use quorate_throttle::{ThrottleError, Verdict, cgroup, process};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
@@ -65,15 +65,36 @@ impl BackendActivity {
 }
 
 impl Gate {
-    /// Limits a new backend's memory before its first statement, and its processors a moment later. The governor tries
-    /// again, and reports a failure.
+    /// Records a new backend of the tenant, and limits it before its first statement.
     pub(crate) fn limit_backend(&self, pid: i32) {
-        if let Some(bytes) = self.allowance.limit(Term::SessionMemory) {
-            let _ = process::limit_memory(pid.unsigned_abs(), Some(bytes));
+        self.backends.lock().insert(pid.unsigned_abs());
+        self.backend_added.notify_one();
+        self.limit_process(pid.unsigned_abs());
+    }
+
+    /// Limits a process's memory at once, and its CPUs a moment later. The governor tries again, and reports a failure.
+    pub fn limit_process(&self, pid: u32) {
+        if let Some((bytes, _)) = self.allowance.memory_limit() {
+            let _ = process::limit_memory(pid, Some(bytes));
         }
         if let Some(group) = self.cpu_group.lock().clone() {
-            tokio::task::spawn_blocking(move || cgroup::join(&group, pid.unsigned_abs()));
+            tokio::task::spawn_blocking(move || cgroup::join(&group, pid));
         }
+    }
+
+    /// The tenant's backends, with or without a client.
+    pub fn backends(&self) -> BTreeSet<u32> {
+        self.backends.lock().clone()
+    }
+
+    pub fn forget_backend(&self, pid: u32) {
+        self.backends.lock().remove(&pid);
+    }
+
+    /// The backends whose clients have no request in flight.
+    pub fn idle_backends(&self) -> BTreeSet<u32> {
+        let idle = self.slots().into_iter().filter(|slot| !slot.activity().is_busy());
+        idle.filter_map(|slot| Some(slot.backend()?.pid.unsigned_abs())).collect()
     }
 
     /// The CPU group that new backends join.

@@ -1,4 +1,4 @@
-//! Counts a database's sessions over all nodes, at the gate of its primary.
+//! Counts a database's sessions over all nodes, at the gate of its primary. One gate also counts those of its server.
 //!
 //! The gate notes each login that it admits, and is not told when a session ends. Only when the count reaches the limit
 //! does it ask the nodes which ones are left.
@@ -11,6 +11,12 @@ use quorate_model::{DatabaseId, NodeId, Term};
 use quorate_throttle::{Level, Resource, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Other gates count for a server while they cannot reach this one, so it asks all nodes again after this time.
+const SERVER_CENSUS_NANOS: u64 = 10_000_000_000;
+
+/// The sessions of each node that has answered.
+type CensusAnswers = Vec<(NodeId, Vec<(u64, bool)>)>;
 
 /// The sessions that entered at this node, each with whether its login was admitted.
 #[derive(Debug, Default)]
@@ -28,7 +34,7 @@ impl LocalSessions {
     pub fn begin(self: &Arc<Self>, database: DatabaseId) -> LocalSession {
         let mut all = self.0.lock();
         let sessions = all.entry(database).or_default();
-        // By the clock, so that a restarted daemon repeats no id.
+        // By the clock, so that a restarted daemon repeats no id, and two databases have none in common.
         let id = boot_now().max(sessions.last_key_value().map_or(0, |(last, _)| last + 1));
         sessions.insert(id, false);
         LocalSession { all: Arc::clone(self), database, id }
@@ -67,15 +73,53 @@ impl Drop for LocalSession {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     sessions: BTreeSet<(NodeId, u64)>,
-    /// The gate's generation, if it has seen every login since all nodes were asked.
-    complete_in: Option<u64>,
+    /// The period in which it has seen every login since all nodes were asked.
+    complete_in: Option<(u64, u64)>,
     asked_at: BootTime,
 }
 
+impl Census {
+    /// Fails with the count. `ask` returns the sessions of these nodes, or of all; a node that does not answer has none.
+    async fn admit<F: Future<Output = CensusAnswers>>(
+        &mut self,
+        (session, arrived): ((NodeId, u64), BootTime),
+        limit: Option<u64>,
+        period: (u64, u64),
+        ask: impl FnOnce(Option<BTreeSet<NodeId>>) -> F,
+    ) -> Result<(), (u64, u64)> {
+        let Some(limit) = limit else {
+            *self = Census::default();
+            return Ok(());
+        };
+        // A login may ask twice.
+        self.sessions.remove(&session);
+        let is_complete = self.complete_in == Some(period);
+        if !is_complete || self.sessions.len() as u64 >= limit && self.asked_at <= arrived {
+            let asked_at = boot_now();
+            let answers =
+                ask(is_complete.then(|| self.sessions.iter().map(|(node, _)| *node).collect())).await;
+            let all = answers
+                .into_iter()
+                .flat_map(|(node, ids)| ids.into_iter().map(move |(id, admitted)| ((node, id), admitted)));
+            // An admission may still be on its way to the node.
+            let sessions = all
+                .filter(|(id, admitted)| *admitted || self.sessions.contains(id))
+                .map(|(id, _)| id)
+                .collect();
+            *self = Census { sessions, complete_in: Some(period), asked_at };
+        }
+        let count = self.sessions.len() as u64;
+        if count >= limit {
+            return Err((count, limit));
+        }
+        self.sessions.insert(session);
+        Ok(())
+    }
+}
+
 impl Gate {
-    /// Applies the limits of logins and sessions. `ask` returns the sessions of these nodes, or of all; a node that does
-    /// not answer has none.
-    pub(crate) async fn admit_login<F: Future<Output = Vec<(NodeId, Vec<(u64, bool)>)>>>(
+    /// Applies the database's limits of logins and sessions.
+    pub(crate) async fn admit_login<F: Future<Output = CensusAnswers>>(
         &self,
         session: (NodeId, u64),
         ask: impl FnOnce(Option<BTreeSet<NodeId>>) -> F,
@@ -84,32 +128,22 @@ impl Gate {
         let Ok(open) = self.passing() else { return Ok(()) };
         allowance.admit_login(arrived, unix_ms())?;
         let mut census = self.census.lock().await;
-        let Some(limit) = allowance.limit(Term::Sessions) else {
-            *census = Census::default();
-            return Ok(());
-        };
-        // A login may ask twice.
-        census.sessions.remove(&session);
-        let is_complete = census.complete_in == Some(open.generation);
-        if !is_complete || census.sessions.len() as u64 >= limit && census.asked_at <= arrived {
-            let asked_at = boot_now();
-            let answers =
-                ask(is_complete.then(|| census.sessions.iter().map(|(node, _)| *node).collect())).await;
-            let all = answers
-                .into_iter()
-                .flat_map(|(node, ids)| ids.into_iter().map(move |(id, admitted)| ((node, id), admitted)));
-            // An admission may still be on its way to the node.
-            let sessions = all
-                .filter(|(id, admitted)| *admitted || census.sessions.contains(id))
-                .map(|(id, _)| id)
-                .collect();
-            *census = Census { sessions, complete_in: Some(open.generation), asked_at };
-        }
-        let count = census.sessions.len() as u64;
-        if count >= limit {
-            return Err(allowance.reached(Resource::Sessions, Level::Hard, (count, limit), unix_ms()));
-        }
-        census.sessions.insert(session);
-        Ok(())
+        let admitted =
+            census.admit((session, arrived), allowance.limit(Term::Sessions), (open.generation, 0), ask);
+        admitted.await.map_err(|full| allowance.reached(Resource::Sessions, Level::Hard, full, unix_ms()))
+    }
+
+    /// Counts a login to any database of this one's server. Fails with the count and the budget.
+    pub(crate) async fn admit_to_server<F: Future<Output = CensusAnswers>>(
+        &self,
+        session: (NodeId, u64),
+        budget: u64,
+        ask: impl FnOnce(Option<BTreeSet<NodeId>>) -> F,
+    ) -> Result<(), (u64, u64)> {
+        let (arrived, generation) = (boot_now(), self.passing().map_or(0, |open| open.generation));
+        let mut census = self.server_census.lock().await;
+        // Another budget may have followed a time without one, in which nothing was counted.
+        let period = (generation, boot_now() / SERVER_CENSUS_NANOS + budget);
+        census.admit((session, arrived), Some(budget), period, ask).await
     }
 }

@@ -139,7 +139,12 @@ pub struct Gate {
     name: Mutex<String>,
     pub allowance: Arc<Allowance>,
     cpu_group: Mutex<Option<PathBuf>>,
+    /// The tenant's backends. The governor removes those that have ended.
+    backends: Mutex<std::collections::BTreeSet<u32>>,
+    pub backend_added: Notify,
     census: tokio::sync::Mutex<census::Census>,
+    /// Of all its server's databases, if this gate counts for the server.
+    server_census: tokio::sync::Mutex<census::Census>,
     /// Notified when the gate opens.
     opened: Arc<Notify>,
 }
@@ -187,7 +192,10 @@ impl Gate {
             name: Mutex::default(),
             allowance: Arc::new(allowance),
             cpu_group: Mutex::default(),
+            backends: Mutex::default(),
+            backend_added: Notify::new(),
             census: tokio::sync::Mutex::default(),
+            server_census: tokio::sync::Mutex::default(),
             opened,
         })
     }

@@ -4,7 +4,8 @@
 //! gate replaces the warning by error 40003, drops the rest of the reply, and holds ReadyForQuery until a
 //! barrier has put the session's writes on a quorum.
 
-use crate::codec::reply::field;
+use crate::codec::header::HEADER_BYTES;
+use crate::codec::reply::{amended, field};
 use quorate_model::SqlError;
 
 /// The function that warns; not localised, unlike the message.
@@ -101,12 +102,26 @@ fn unknown_completion() -> SqlError {
         .hint("Ask the database whether the change is there before repeating it: the next answer of this session is given only after everything before it is on a quorum.")
 }
 
+/// Adds the message of the `refusal` for which the backend was cancelled. Both are whole ErrorResponses.
+pub fn with_cause(error: &[u8], refusal: &[u8]) -> Vec<u8> {
+    let [own, cause] = [error, refusal].map(|whole| field(&whole[HEADER_BYTES..], b'M').unwrap_or_default());
+    amended(&error[HEADER_BYTES..], &[(b'M', &[own, b": ", cause].concat())])
+}
+
 /// `CopyFail` with an empty reason.
 pub const COPY_FAIL: [u8; 6] = [b'f', 0, 0, 0, 5, 0];
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_commit_that_a_limit_has_cancelled_names_it_and_stays_unknown() {
+        let refusal = SqlError::new("53100", "s.d has reached its quota of 30MB").bytes();
+        let error = with_cause(&unknown_completion().bytes(), &refusal);
+        let [code, message] = [b'C', b'M'].map(|of| field(&error[HEADER_BYTES..], of).unwrap_or_default());
+        assert!(code == b"40003" && message.ends_with(b"cancelled: s.d has reached its quota of 30MB"));
+    }
 
     fn notice(severity: &str, routine: &str) -> Vec<u8> {
         format!("S{severity}\0V{severity}\0C01000\0Mcanceling wait\0R{routine}\0\0").into_bytes()

@@ -230,7 +230,7 @@ impl Relay {
                 FilterAction::Replace(error) => {
                     tracing::warn!("a commit's wait for its quorum was cancelled; the client received 40003");
                     self.tracker.request_failed();
-                    return MessageAction::Replace(error);
+                    return MessageAction::Replace(self.name_limit_in(error));
                 }
                 FilterAction::Barrier => return MessageAction::Stop(RelayEvent::Barrier),
                 FilterAction::FailCopy => return self.fail_copy(),

@@ -7,7 +7,7 @@ use super::Relay;
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::cancelled;
 use quorate_clock::boot_now;
-use quorate_throttle::{Resource, Ticket, Turn};
+use quorate_throttle::{Ticket, Turn};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -66,7 +66,7 @@ impl Relay {
         match throttle.writer {
             Writer::Runs(_) => return true,
             Writer::Waits(..) | Writer::IsNext(..) => return self.wait_in_line(),
-            Writer::Outside if !is_whole || log.rate().is_none() || !log.is_strained(boot_now()) => {
+            Writer::Outside if !is_whole || !log.is_limited() || !log.is_strained(boot_now()) => {
                 return true;
             }
             Writer::Outside => {}
@@ -106,9 +106,7 @@ impl Relay {
             Writer::Waits(_, until) if allowance.log.is_strained(boot_now()) => {
                 Some((now + LINE_CHECK).min(*until))
             }
-            Writer::IsNext(_, until) => {
-                throttle.paid_at(&allowance.log, Resource::LogRate).map(|paid| paid.min(*until))
-            }
+            Writer::IsNext(_, until) => throttle.log_paid_at().map(|paid| paid.min(*until)),
             _ => None,
         };
         if self.handle.is_wait_cancelled() {
@@ -129,7 +127,7 @@ impl Relay {
     /// statement that has committed holds no lock meanwhile.
     pub(super) fn waits_for_log_budget(&mut self, header: Header) -> bool {
         let Some(throttle) = &mut self.throttle else { return false };
-        if throttle.allowance.log.rate().is_none() || self.draining {
+        if !throttle.allowance.log.is_limited() || self.draining {
             throttle.held_until = None;
             return false;
         }
@@ -148,7 +146,7 @@ impl Relay {
                 throttle.writes_until = Some(Instant::now() + WRITER_FOR);
             }
             if !reads || throttle.writes_until.is_some_and(|until| Instant::now() < until) {
-                throttle.held_until = throttle.paid_at(&throttle.allowance.log, Resource::LogRate);
+                throttle.held_until = throttle.log_paid_at();
                 // Its backend is idle, and readers must not wait for its place.
                 throttle.turn.take_if(|_| throttle.held_until.is_some());
             }

@@ -5,12 +5,13 @@ use super::down::MessageAction;
 use super::log_rate::Writer;
 use super::{Relay, RelayEvent, RelaySide};
 use crate::codec::header::{HEADER_BYTES, Header};
-use crate::codec::reply::{field, is_fatal};
+use crate::codec::reply::{amended, field, is_fatal};
 use crate::protocol::backend_exit::exit_by_limit;
+use crate::protocol::cancelled_commit::with_cause;
 use crate::protocol::restriction::Restriction;
 use quorate_clock::boot_now;
 use quorate_clock::unix_ms;
-use quorate_throttle::{Allowance, Level, RateBudget, Resource, Ticket, Turn};
+use quorate_throttle::{Allowance, Level, RateDebt, Resource, Ticket, Turn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
@@ -62,11 +63,14 @@ impl Throttled {
         self.held_until.is_some()
     }
 
-    /// When the debt of that budget is paid, if it has any.
-    pub(super) fn paid_at(&self, budget: &RateBudget, resource: Resource) -> Option<Instant> {
-        let (rate, debt) = budget.rate().and_then(|rate| Some((rate, budget.debt(boot_now())?)))?;
+    /// When the WAL's debt is paid, if it has any.
+    pub(super) fn log_paid_at(&self) -> Option<Instant> {
+        self.allowance.log.debt(boot_now()).map(|debt| self.paid_at(debt))
+    }
+
+    fn paid_at(&self, RateDebt { resource, rate, nanos }: RateDebt) -> Instant {
         self.allowance.reached(resource, Level::Soft, (rate, rate), unix_ms());
-        Some(Instant::now() + Duration::from_nanos(debt))
+        Instant::now() + Duration::from_nanos(nanos)
     }
 }
 
@@ -120,7 +124,7 @@ impl Relay {
         let Some(throttle) = &mut self.throttle else { return true };
         if header.tag == b'd'
             && !self.draining
-            && let Some(at) = throttle.paid_at(&throttle.allowance.log, Resource::LogRate)
+            && let Some(at) = throttle.log_paid_at()
         {
             throttle.wake_at(at);
             return false;
@@ -157,7 +161,8 @@ impl Relay {
         if self.draining || self.tracker.is_quiet() {
             return false;
         }
-        throttle.paid_at(output, Resource::OutputRate).inspect(|at| throttle.wake_at(*at)).is_some()
+        let debt = RateDebt::of(output, Resource::OutputRate, boot_now());
+        debt.map(|debt| throttle.paid_at(debt)).inspect(|at| throttle.wake_at(*at)).is_some()
     }
 
     #[inline]
@@ -179,9 +184,17 @@ impl Relay {
         throttle.wake_at.take_if(|_| timer.as_mut().poll(cx).is_ready()).is_some()
     }
 
+    /// Names the limit in the error of a commit that throttling has cancelled.
+    pub(super) fn name_limit_in(&self, error: Vec<u8>) -> Vec<u8> {
+        match self.handle.take_interruption(Some(self.seen_activity)) {
+            Some(refusal) => with_cause(&error, &refusal),
+            None => error,
+        }
+    }
+
     /// The action for a server's error that throttling has caused. `seen` bytes of it are buffered.
     pub(super) fn reword_for_throttle(&mut self, seen: usize) -> Option<MessageAction> {
-        self.server.as_ref()?.permit.as_ref()?;
+        let allowance = &self.server.as_ref()?.permit.as_ref()?.gate().allowance;
         let body = &self.down.unprocessed()[HEADER_BYTES..seen];
         if let Some(throttle) = &mut self.throttle {
             throttle.is_copying_out = false;
@@ -199,6 +212,13 @@ impl Relay {
             b"57014" => {
                 let error = self.handle.take_interruption(Some(self.seen_activity))?;
                 Some(MessageAction::Replace(error))
+            }
+            // The kernel has refused an allocation, and PostgreSQL does not know why.
+            b"53200" if field(body, b'M') == Some(b"out of memory") && body.ends_with(b"\0\0") => {
+                let (limit, resource) = allowance.memory_limit()?;
+                let error = allowance.reached(resource, Level::Hard, (limit, limit), unix_ms()).error();
+                let fields = [(b'M', &error.message), (b'D', &error.detail), (b'H', &error.hint)];
+                Some(MessageAction::Replace(amended(body, &fields.map(|(of, text)| (of, text.as_bytes())))))
             }
             b"57P01" if is_fatal(body) => {
                 let exit = exit_by_limit(&self.handle.take_interruption(None)?);

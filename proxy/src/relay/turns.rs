@@ -103,7 +103,10 @@ impl Relay {
             allowance.reached(
                 Resource::Workers,
                 level,
-                (wanted.into(), lane.most().unwrap_or(0).into()),
+                (
+                    wanted.into(),
+                    lane.most().filter(|_| allowance.refuses_after_wait()).unwrap_or(lane.active()).into(),
+                ),
                 unix_ms(),
             )
         };
@@ -130,7 +133,12 @@ impl Relay {
         self.handle.set_waiting(false);
         if is_cancelled {
             throttle.refusal = Some((cancelled().bytes(), false));
-        } else if throttle.turn.is_none() && is_whole && !is_urgent && !self.draining {
+        } else if throttle.turn.is_none()
+            && is_whole
+            && !is_urgent
+            && !self.draining
+            && allowance.refuses_after_wait()
+        {
             throttle.refusal = Some((throttled(&reached(Level::Hard)).bytes(), false));
         } else if throttle.turn.is_none() {
             throttle.turn = Some(lane.overdraw());

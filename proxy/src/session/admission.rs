@@ -1,8 +1,11 @@
-//! Answers the requests for a gate or the sessions of this node. A login is first counted against its database's limits.
+//! Answers the requests for a gate or the sessions of this node. A login is first counted against its database's limits
+//! and its server's budget.
 
 use super::context::ProxyContext;
-use crate::rpc::{ProxyRequest, ProxyResponse, answer};
-use quorate_model::{DatabaseId, NodeId};
+use crate::gate::Gate;
+use crate::rpc::{ProxyRequest, ProxyResponse, answer, local_sessions};
+use quorate_model::{NodeId, Phase, Term};
+use quorate_throttle::{Level, Resource, Verdict};
 use quorate_transport::{Service, encode};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,12 +22,22 @@ impl ProxyContext {
                     if let Err(why) = gate.passing() {
                         return ProxyResponse::NotOpen(why.to_string());
                     }
-                    let admitted =
-                        gate.admit_login((from, session), |nodes| self.sessions_on(nodes, database));
+                    let admitted = async {
+                        let ask = |nodes| self.sessions_on(nodes, ProxyRequest::Sessions { database });
+                        gate.admit_login((from, session), ask).await?;
+                        self.admit_to_budget(&gate, (from, session)).await
+                    };
                     if let Err(verdict) = admitted.await {
                         return ProxyResponse::Throttled(verdict);
                     }
                 }
+            }
+            &ProxyRequest::AdmitToServer { database, session, budget } => {
+                let Some(gate) = self.gates.find(database).filter(|gate| gate.passing().is_ok()) else {
+                    return ProxyResponse::NotOpen("the gate is not open".to_owned());
+                };
+                let counted = self.count_for_server(&gate, session, budget).await;
+                return counted.map_or_else(ProxyResponse::BudgetFull, |()| ProxyResponse::Done);
             }
             ProxyRequest::ListSessions(filter) => {
                 let (count, sessions) = self.sessions.list(filter);
@@ -36,19 +49,68 @@ impl ProxyContext {
         answer(&self.gates, question).await
     }
 
+    /// The gate of a server's oldest database counts for it. While that does not answer, each gate counts by itself, so
+    /// that one database's outage does not lock clients out of the others.
+    async fn admit_to_budget(&self, gate: &Gate, session: (NodeId, u64)) -> Result<(), Verdict> {
+        let Some(budget) = gate.allowance.budget(Term::Sessions) else { return Ok(()) };
+        let map = self.map.borrow().clone();
+        let Some(own) = map.databases.get(&gate.database()) else { return Ok(()) };
+        let oldest = map
+            .databases_of(own.server)
+            .find(|database| !matches!(database.phase, Phase::Creating | Phase::Dropping));
+        let mut counted = None;
+        if let Some((database, node)) = oldest.and_then(|oldest| Some((oldest.id, oldest.primary_node()?))) {
+            if node != self.config.node {
+                let question = encode(&ProxyRequest::AdmitToServer { database, session, budget });
+                let reply = self.peers.call(node, Service::Proxy, question, 3 * CENSUS_DEADLINE).await;
+                counted = match reply.ok().and_then(|reply| ProxyResponse::parse(&reply).ok()) {
+                    Some(ProxyResponse::Done) => Some(Ok(())),
+                    Some(ProxyResponse::BudgetFull(count)) => Some(Err(count)),
+                    _ => None,
+                };
+            } else if let Some(counter) = self.gates.find(database) {
+                counted = Some(self.count_for_server(&counter, session, budget).await);
+            }
+        }
+        let counted = match counted {
+            Some(counted) => counted,
+            None => self.count_for_server(gate, session, budget).await,
+        };
+        counted.map_err(|count| {
+            gate.allowance.reached(
+                Resource::BudgetSessions,
+                Level::Hard,
+                (count, budget),
+                quorate_clock::unix_ms(),
+            )
+        })
+    }
+
+    async fn count_for_server(&self, gate: &Gate, session: (NodeId, u64), budget: u64) -> Result<(), u64> {
+        let ask = |nodes| {
+            let map = self.map.borrow().clone();
+            let server = map.databases.get(&gate.database()).map(|database| database.server);
+            let all =
+                server.into_iter().flat_map(|server| map.databases_of(server)).map(|database| database.id);
+            self.sessions_on(nodes, ProxyRequest::SessionsOfAll(all.collect()))
+        };
+        gate.admit_to_server(session, budget, ask).await.map_err(|(count, _)| count)
+    }
+
     async fn sessions_on(
         &self,
         nodes: Option<BTreeSet<NodeId>>,
-        database: DatabaseId,
+        question: ProxyRequest,
     ) -> Vec<(NodeId, Vec<(u64, bool)>)> {
         let nodes =
             nodes.unwrap_or_else(|| self.peers.nodes().into_iter().chain([self.config.node]).collect());
+        let question = &question;
         let asking = nodes.into_iter().map(|node| async move {
             if node == self.config.node {
-                return Some((node, self.gates.sessions.of(database)));
+                return Some((node, local_sessions(&self.gates, question)?));
             }
-            let question = encode(&ProxyRequest::Sessions { database });
-            let reply = self.peers.call(node, Service::Proxy, question, CENSUS_DEADLINE).await.ok()?;
+            let reply =
+                self.peers.call(node, Service::Proxy, encode(question), CENSUS_DEADLINE).await.ok()?;
             let ProxyResponse::Sessions(sessions) = ProxyResponse::parse(&reply).ok()? else { return None };
             Some((node, sessions))
         });

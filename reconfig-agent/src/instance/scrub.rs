@@ -59,7 +59,8 @@ impl Instance {
             relation::read(&data, file, pages)
                 .map_err(InstanceError::file("reading", &data.join(file.to_string())))
         };
-        Ok((redo, blocking(WHAT, move || pieces.into_iter().map(read).collect()).await?))
+        let read_all = move || quorate_clock::background::paced(|| pieces.into_iter().map(read).collect());
+        Ok((redo, blocking(WHAT, read_all).await?))
     }
 
     /// On a primary: whether the file belongs to a relation that is in the WAL. Its lock is awaited, so a truncation or a

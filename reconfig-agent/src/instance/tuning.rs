@@ -99,6 +99,15 @@ impl Instance {
         self.reload_settings().await
     }
 
+    /// Replaces a file beside the instance's socket, for its SQL functions to read.
+    pub async fn publish(&self, name: &'static str, text: String) -> Result<(), InstanceError> {
+        let inner = self.inner.clone();
+        blocking("writing a file for the instance", move || {
+            files::replace(&inner.paths.sockets.join(name), &text, Durability::Volatile, Some(&inner.user))
+        })
+        .await
+    }
+
     /// Its `max_slot_wal_keep_size`, unless the operator has set one.
     pub fn wal_budget_bytes(&self) -> u64 {
         self.inner.tuning.lock().wanted.wal_budget_mib << 20

@@ -1,41 +1,35 @@
-//! CPU groups for each instance.
+//! CPU groups for each logical server.
 //!
 //! ```text
 //! top ─┬─ daemon
-//!      ├─ r91-sessions   the tenant's backends: weighted by its promise, and the only group with a quota
-//!      └─ r91-system     postmaster, replication and the daemon's sessions: at least the weight of a processor
+//!      ├─ background            new replicas, restore tests and tools: weighted like a server without a promise
+//!      ├─ s7-sessions ─── r91   a server's backends and those of each database: the only groups with quotas
+//!      └─ s7-system             postmasters, replication and the daemon's sessions: at least the weight of a CPU
 //! ```
 //! A quota on a whole instance starves its postmaster and causes a failover, and so does a small weight that it shares
 //! with busy backends. Under version 2, `top` is the group that the daemon was started in, and nothing above it is
 //! touched. Under version 1 it is a new group below that.
 
+mod layout;
 mod locate;
-pub mod weights;
 
+pub use layout::{CpuClaim, CpuGroup, CpuShare, corrected_quota, shares};
 pub use locate::CgroupVersion;
 
 use crate::process;
-use quorate_model::ReplicaId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// Begins the name of a daemon's `top` under version 1. Its pid follows.
 const TOP_PREFIX: &str = "quorate-";
-const DAEMON: &str = "daemon";
-const LEAST_SYSTEM_WEIGHT: u64 = 100;
 /// Short, because a backend that has used up its quota waits for the next period with all its locks.
 const PERIOD_US: u64 = 20_000;
+/// The kernel's minimum. A smaller quota gets a longer period.
+const LEAST_QUOTA_US: u64 = 1_000;
 /// Ancestors that are searched for the daemon.
 const MAX_GENERATIONS: usize = 8;
-
-/// What one instance gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CpuShare {
-    pub weight: u64,
-    pub max_millicores: Option<u64>,
-}
 
 #[derive(Debug)]
 pub struct CpuGroups {
@@ -44,14 +38,11 @@ pub struct CpuGroups {
     home: PathBuf,
     top: PathBuf,
     is_built: bool,
-    instances: BTreeMap<ReplicaId, Placed>,
-}
-
-#[derive(Debug, Default)]
-struct Placed {
-    share: Option<CpuShare>,
-    postmaster: Option<u32>,
-    sessions: BTreeSet<u32>,
+    /// What the kernel has been told.
+    shares: BTreeMap<CpuGroup, CpuShare>,
+    members: BTreeMap<u32, CpuGroup>,
+    /// Groups that are no longer needed may be left.
+    has_leftovers: bool,
 }
 
 impl CpuGroups {
@@ -61,7 +52,7 @@ impl CpuGroups {
         let found = locate::own_group(&read("/proc/self/mountinfo"), &read("/proc/self/cgroup"));
         let (version, mut home) = found.ok_or("no cgroup file system is mounted")?;
         // A supervisor stays in the group that an earlier daemon has built, and starts the next one there.
-        if version == CgroupVersion::V2 && home.ends_with(DAEMON) && supervisor().is_some() {
+        if version == CgroupVersion::V2 && home.ends_with(CpuGroup::Daemon.path()) && supervisor().is_some() {
             home.pop();
         }
         CpuGroups::at(version, home)
@@ -86,7 +77,8 @@ impl CpuGroups {
             }
         }
         let top = if version == CgroupVersion::V1 { own } else { home.clone() };
-        Ok(CpuGroups { version, home, top, is_built: false, instances: BTreeMap::new() })
+        let (shares, members) = Default::default();
+        Ok(CpuGroups { version, home, top, is_built: false, shares, members, has_leftovers: true })
     }
 
     pub fn version(&self) -> CgroupVersion {
@@ -94,11 +86,11 @@ impl CpuGroups {
     }
 
     /// Moves the daemon into a group of its own, once. Programs that it starts afterwards begin there.
-    pub fn build(&mut self, daemon_weight: u64) -> io::Result<()> {
+    fn build(&mut self) -> io::Result<()> {
         if self.is_built {
             return Ok(());
         }
-        let daemon = self.top.join(DAEMON);
+        let daemon = self.directory(CpuGroup::Daemon);
         fs::create_dir_all(&daemon)?;
         join(&daemon, std::process::id())?;
         // Under version 2 a group with controllers for its children holds no process.
@@ -109,56 +101,84 @@ impl CpuGroups {
             supervisor().into_iter().try_for_each(|pid| join(&daemon, pid))?;
             put(&self.top, "cgroup.subtree_control", "+cpu")?;
         }
-        self.set_weight(&daemon, daemon_weight)?;
         self.is_built = true;
         Ok(())
     }
 
-    /// Gives an instance its share, and moves it if its postmaster is new.
-    pub fn place(&mut self, replica: ReplicaId, postmaster: u32, share: CpuShare) -> io::Result<()> {
-        let [system, sessions] = groups(&self.top, replica);
-        if self.instances.get(&replica).and_then(|placed| placed.share) != Some(share) {
-            fs::create_dir_all(&system)?;
-            fs::create_dir_all(&sessions)?;
-            self.set_weight(&system, share.weight.max(LEAST_SYSTEM_WEIGHT))?;
-            self.set_weight(&sessions, share.weight)?;
-            self.set_quota(&sessions, share.max_millicores)?;
+    pub fn directory(&self, group: CpuGroup) -> PathBuf {
+        self.top.join(group.path())
+    }
+
+    /// Makes these groups, and removes all others once they are empty.
+    pub fn set_shares(&mut self, shares: &BTreeMap<CpuGroup, CpuShare>) -> io::Result<()> {
+        self.build()?;
+        self.has_leftovers |= self.shares.keys().any(|group| !shares.contains_key(group));
+        self.shares.retain(|group, _| shares.contains_key(group));
+        let changed = shares.iter().filter(|(group, share)| self.shares.get(group) != Some(share));
+        let changed = Vec::from_iter(changed.map(|(group, share)| (*group, *share)));
+        // Version 1 refuses a quota below that of a group within.
+        for (group, _) in
+            changed.iter().filter(|(group, _)| self.shares.remove(group).is_some()).collect::<Vec<_>>()
+        {
+            self.set_quota(&self.directory(*group), None)?;
         }
-        let placed = self.instances.entry(replica).or_default();
-        placed.share = Some(share);
-        if placed.postmaster != Some(postmaster) {
-            // First, so that later children are born there.
-            join(&system, postmaster)?;
-            process::children(postmaster).into_iter().try_for_each(|child| join(&system, child))?;
-            (placed.postmaster, placed.sessions) = (Some(postmaster), BTreeSet::new());
-        }
-        Ok(())
-    }
-
-    /// The group of the tenant's backends, once the instance is placed.
-    pub fn sessions_group(&self, replica: ReplicaId) -> Option<PathBuf> {
-        let [_, sessions] = groups(&self.top, replica);
-        self.instances.contains_key(&replica).then_some(sessions)
-    }
-
-    /// Moves those of the tenant's backends that are new.
-    pub fn place_sessions(&mut self, replica: ReplicaId, pids: BTreeSet<u32>) -> io::Result<()> {
-        let Some(placed) = self.instances.get_mut(&replica) else { return Ok(()) };
-        let [_, sessions] = groups(&self.top, replica);
-        pids.difference(&placed.sessions).try_for_each(|pid| join(&sessions, *pid))?;
-        placed.sessions = pids;
-        Ok(())
-    }
-
-    /// Removes the groups of all other replicas, once they are empty.
-    pub fn retain(&mut self, stays: impl Fn(ReplicaId) -> bool) {
-        self.instances.retain(|replica, placed| {
-            if stays(*replica) {
-                return true;
+        for (group, share) in changed {
+            let directory = self.directory(group);
+            fs::create_dir_all(&directory)?;
+            if self.version == CgroupVersion::V2 && matches!(group, CpuGroup::Server(_)) {
+                put(&directory, "cgroup.subtree_control", "+cpu")?;
             }
-            *placed = Placed::default();
-            groups(&self.top, *replica).iter().any(|group| group.exists() && remove_tree(group).is_err())
-        });
+            self.set_weight(&directory, share.weight)?;
+            if share.max_millicores.is_some() {
+                self.set_quota(&directory, share.max_millicores)?;
+            }
+            self.shares.insert(group, share);
+        }
+        self.has_leftovers = self.has_leftovers && !self.remove_leftovers(&self.top);
+        Ok(())
+    }
+
+    /// Moves each postmaster with its children, and then the `exceptions` among those. What else the daemon has started
+    /// goes to the background.
+    pub fn place(
+        &mut self,
+        postmasters: &[(u32, CpuGroup)],
+        exceptions: &[(u32, CpuGroup)],
+    ) -> io::Result<()> {
+        let (mut placed, mut outcome) = (std::mem::take(&mut self.members), Ok(()));
+        for (at, &(pid, group)) in postmasters.iter().chain(exceptions).enumerate() {
+            let mut moved = Ok(());
+            if placed.get(&pid) != Some(&group) {
+                let directory = self.directory(group);
+                // First, so that later children are born there.
+                moved = join(&directory, pid);
+                for child in if at < postmasters.len() { process::children(pid) } else { Vec::new() } {
+                    placed.remove(&child);
+                    moved = moved.and(join(&directory, child));
+                }
+            }
+            self.members.extend(moved.is_ok().then_some((pid, group)));
+            outcome = outcome.and(moved);
+        }
+        let programs = members(&self.directory(CpuGroup::Daemon)).into_iter();
+        let mut programs = programs.filter(|pid| *pid != std::process::id() && is_ours(*pid));
+        outcome.and(programs.try_for_each(|pid| join(&self.directory(CpuGroup::Background), pid)))
+    }
+
+    /// Returns whether none is left. Those of an earlier daemon go too.
+    fn remove_leftovers(&self, parent: &Path) -> bool {
+        let wanted = Vec::from_iter(self.shares.keys().map(|group| self.directory(*group)));
+        let is_numbered = |name: &[u8]| matches!(name, [b'r' | b's', b'0'..=b'9', ..]);
+        let children = |parent: &Path| fs::read_dir(parent).into_iter().flatten().flatten();
+        let (mut all, mut is_clean) = (Vec::from_iter(children(parent)), true);
+        while let Some(entry) = all.pop() {
+            match entry.path() {
+                _ if !is_numbered(entry.file_name().as_encoded_bytes()) => {}
+                path if wanted.contains(&path) => all.extend(children(&path)),
+                path => is_clean &= remove_tree(&path).is_ok(),
+            }
+        }
+        is_clean
     }
 
     fn set_weight(&self, group: &Path, weight: u64) -> io::Result<()> {
@@ -169,15 +189,16 @@ impl CpuGroups {
     }
 
     fn set_quota(&self, group: &Path, millicores: Option<u64>) -> io::Result<()> {
+        let period_us = millicores.map_or(0, |m| (LEAST_QUOTA_US * 1_000).div_ceil(m.max(1))).max(PERIOD_US);
         let quota = |unlimited: &str| {
-            millicores.map_or(unlimited.to_owned(), |m| (m * PERIOD_US / 1_000).to_string())
+            millicores.map_or(unlimited.to_owned(), |m| (m * period_us / 1_000).to_string())
         };
         let set = match self.version {
-            CgroupVersion::V1 => put(group, "cpu.cfs_period_us", PERIOD_US).and_then(|()| {
+            CgroupVersion::V1 => put(group, "cpu.cfs_period_us", period_us).and_then(|()| {
                 // Version 1 refuses a quota above that of a container around it, which then limits anyway.
                 put(group, "cpu.cfs_quota_us", quota("-1")).or_else(|_| put(group, "cpu.cfs_quota_us", "-1"))
             }),
-            CgroupVersion::V2 => put(group, "cpu.max", format!("{} {PERIOD_US}", quota("max"))),
+            CgroupVersion::V2 => put(group, "cpu.max", format!("{} {period_us}", quota("max"))),
         };
         // A kernel without bandwidth control still has weights.
         if millicores.is_some() { set } else { Ok(()) }
@@ -192,10 +213,6 @@ impl Drop for CpuGroups {
             let _ = remove_tree(&self.top);
         }
     }
-}
-
-fn groups(top: &Path, replica: ReplicaId) -> [PathBuf; 2] {
-    ["system", "sessions"].map(|part| top.join(format!("{replica}-{part}")))
 }
 
 fn put(group: &Path, file: &str, value: impl ToString) -> io::Result<()> {
@@ -255,6 +272,7 @@ fn remove_abandoned(home: &Path) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use quorate_model::{ReplicaId, ServerId};
 
     fn made_up(controllers: &str, pids: &str) -> (tempfile::TempDir, Result<CpuGroups, String>) {
         let home = tempfile::tempdir().unwrap();
@@ -269,26 +287,38 @@ mod tests {
         let me = format!("{}\n", std::process::id());
         let (home, groups) = made_up("cpuset cpu io", &me);
         let mut groups = groups.unwrap();
-        groups.build(800).unwrap();
-        let share = CpuShare { weight: 25, max_millicores: Some(500) };
-        for share in [share, share, CpuShare { max_millicores: None, ..share }] {
-            groups.place(ReplicaId(9), 4_000_000, share).unwrap();
+        let (server, replica) = (ServerId(7), ReplicaId(9));
+        let (system, sessions) = (CpuGroup::System(server), CpuGroup::Sessions(server, replica));
+        let claim = |max_millicores| CpuClaim {
+            server,
+            replica,
+            is_primary: true,
+            promised: Some(250),
+            max_millicores,
+        };
+        fs::create_dir(home.path().join("r3-sessions")).unwrap();
+        for quota in [Some(500), Some(500), Some(10)] {
+            groups.set_shares(&shares(2_000, &[claim(quota)], |_| None)).unwrap();
         }
-        groups.place_sessions(ReplicaId(9), [7].into()).unwrap();
-        groups.place_sessions(ReplicaId(9), [7, 8].into()).unwrap();
+        groups.place(&[(4_000_000, system)], &[(7, sessions)]).unwrap();
+        groups.place(&[(4_000_000, system)], &[(7, sessions), (8, sessions)]).unwrap();
         let written = |file: &str| fs::read_to_string(home.path().join(file)).unwrap_or_default();
         assert!(written("daemon/cgroup.procs").starts_with(&me));
-        assert_eq!(["cgroup.subtree_control", "daemon/cpu.weight"].map(written), ["+cpu\n", "800\n"]);
+        assert!(!home.path().join("r3-sessions").exists(), "a group of release 0.8");
         assert_eq!(
-            ["r9-system/cpu.weight", "r9-sessions/cpu.weight"].map(written),
-            ["100\n100\n", "25\n25\n"]
+            ["cgroup.subtree_control", "s7-sessions/cgroup.subtree_control"].map(written),
+            ["+cpu\n"; 2]
         );
         assert_eq!(
-            ["r9-system/cpu.max", "r9-sessions/cpu.max"].map(written),
-            ["", "10000 20000\nmax 20000\n"]
+            ["daemon/cpu.weight", "s7-system/cpu.weight", "s7-sessions/cpu.weight"].map(written),
+            ["800\n", "100\n", "25\n"]
         );
         assert_eq!(
-            ["r9-system/cgroup.procs", "r9-sessions/cgroup.procs"].map(written),
+            ["s7-system/cpu.max", "s7-sessions/r9/cpu.max"].map(written),
+            ["", "10000 20000\nmax 20000\n1000 100000\n"]
+        );
+        assert_eq!(
+            ["s7-system/cgroup.procs", "s7-sessions/r9/cgroup.procs"].map(written),
             ["4000000\n", "7\n8\n"]
         );
     }

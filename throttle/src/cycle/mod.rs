@@ -5,10 +5,12 @@
 //! that a database relapses, so that one that never calms down is seldom let loose.
 
 pub mod pressure;
+mod servers;
 #[cfg(test)]
 mod simulation;
 
 pub use pressure::{Bearable, Pressure, Thresholds};
+pub use servers::ServerCycle;
 
 use crate::{Level, Resource};
 use quorate_model::DatabaseId;
@@ -18,10 +20,10 @@ use std::collections::BTreeMap;
 /// The longest throttling, in cycles, is two to this power. A database that is quiet for as long starts afresh.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// One database's use of the resource since the last step.
+/// One tenant's use of the resource since the last step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TenantLoad {
-    pub database: DatabaseId,
+pub struct TenantLoad<T = DatabaseId> {
+    pub tenant: T,
     pub used: u64,
     /// Nobody is throttled for what he was promised.
     pub promised: u64,
@@ -51,15 +53,15 @@ struct Account {
 }
 
 #[derive(Debug)]
-pub struct ResourceCycle {
+pub struct ResourceCycle<T = DatabaseId> {
     resource: Resource,
     cycle_ms: u64,
     stepped_ms: Option<u64>,
-    accounts: BTreeMap<DatabaseId, Account>,
+    accounts: BTreeMap<T, Account>,
 }
 
-impl ResourceCycle {
-    pub fn new(resource: Resource, cycle_ms: u64) -> ResourceCycle {
+impl<T: Copy + Ord> ResourceCycle<T> {
+    pub fn new(resource: Resource, cycle_ms: u64) -> Self {
         ResourceCycle { resource, cycle_ms: cycle_ms.max(1), stepped_ms: None, accounts: BTreeMap::new() }
     }
 
@@ -67,11 +69,11 @@ impl ResourceCycle {
         self.resource
     }
 
-    pub fn sanctions(&self) -> impl Iterator<Item = (DatabaseId, Sanction)> {
-        self.accounts.iter().filter_map(|(database, account)| Some((*database, account.sanction?)))
+    pub fn sanctions(&self) -> impl Iterator<Item = (T, Sanction)> {
+        self.accounts.iter().filter_map(|(tenant, account)| Some((*tenant, account.sanction?)))
     }
 
-    /// A database that uses no more than this counts as idle: stopping it would not help the machine.
+    /// A tenant that uses no more than this counts as idle: stopping it would not help the machine.
     fn idle_up_to(&self, level: Level) -> u64 {
         match (self.resource, level) {
             (Resource::DataSpace, Level::Hard) => 0,
@@ -83,8 +85,8 @@ impl ResourceCycle {
         }
     }
 
-    /// `loads` has every database of the machine. Times are milliseconds from any fixed instant.
-    pub fn step(&mut self, now_ms: u64, pressure: Option<Pressure>, loads: &[TenantLoad]) {
+    /// `loads` has every tenant of the machine. Times are milliseconds from any fixed instant.
+    pub fn step(&mut self, now_ms: u64, pressure: Option<Pressure>, loads: &[TenantLoad<T>]) {
         let elapsed =
             self.stepped_ms.replace(now_ms).map_or(self.cycle_ms, |before| now_ms.saturating_sub(before));
         // Memory is a level, not a rate: only the present counts.
@@ -95,18 +97,18 @@ impl ResourceCycle {
         });
         let mut known = std::mem::take(&mut self.accounts);
         for load in loads {
-            let mut account = known.remove(&load.database).unwrap_or_default();
+            let mut account = known.remove(&load.tenant).unwrap_or_default();
             let cycle = u128::from(self.cycle_ms);
             account.history = ((u128::from(account.history) * (cycle - weight)
                 + u128::from(load.used) * weight)
                 / cycle) as u64;
             self.release(&mut account, load, now_ms, pressure);
-            self.accounts.insert(load.database, account);
+            self.accounts.insert(load.tenant, account);
         }
         let Some(pressure) = pressure else { return };
         for (load, share) in self.heaviest(now_ms, pressure, loads) {
             self.impose(
-                load.database,
+                load.tenant,
                 if load.only_if_heavy { Level::Soft } else { pressure.level },
                 share,
                 now_ms,
@@ -116,12 +118,12 @@ impl ResourceCycle {
             let idle = self.idle_up_to(Level::Hard);
             for load in loads.iter().filter(|load| !load.only_if_heavy && load.used > idle.max(load.promised))
             {
-                self.impose(load.database, Level::Hard, idle.max(load.promised), now_ms);
+                self.impose(load.tenant, Level::Hard, idle.max(load.promised), now_ms);
             }
         }
     }
 
-    fn release(&self, account: &mut Account, load: &TenantLoad, now_ms: u64, pressure: Option<Pressure>) {
+    fn release(&self, account: &mut Account, load: &TenantLoad<T>, now_ms: u64, pressure: Option<Pressure>) {
         let Some(sanction) = &mut account.sanction else { return };
         // Space does not run short again the moment that its users are let go, as a delay returns.
         let is_over = pressure.is_none() && matches!(self.resource, Resource::DataSpace | Resource::Memory);
@@ -147,9 +149,9 @@ impl ResourceCycle {
         &self,
         now_ms: u64,
         pressure: Pressure,
-        loads: &'a [TenantLoad],
-    ) -> Vec<(&'a TenantLoad, u64)> {
-        let account = |load: &TenantLoad| self.accounts.get(&load.database);
+        loads: &'a [TenantLoad<T>],
+    ) -> Vec<(&'a TenantLoad<T>, u64)> {
+        let account = |load: &TenantLoad<T>| self.accounts.get(&load.tenant);
         // The reading may still show the load of one that has just been stopped, or let go.
         let is_recent = |a: &Account| {
             a.released_ms == Some(now_ms) || a.sanction.is_some_and(|s| now_ms < s.since_ms + self.cycle_ms)
@@ -157,7 +159,7 @@ impl ResourceCycle {
         if matches!(pressure.bearable, Bearable::Percent(_)) && self.accounts.values().any(is_recent) {
             return Vec::new();
         }
-        let mut free: Vec<(&TenantLoad, u64)> = loads
+        let mut free: Vec<(&TenantLoad<T>, u64)> = loads
             .iter()
             .filter_map(|load| account(load).filter(|a| a.sanction.is_none()).map(|a| (load, a.history)))
             .collect();
@@ -168,7 +170,7 @@ impl ResourceCycle {
         };
         let idle = self.idle_up_to(Level::Soft);
         let users = free.iter().filter(|(_, history)| *history > idle).count().max(1);
-        let share = |load: &TenantLoad| (bearable / users as u64).max(idle).max(load.promised);
+        let share = |load: &TenantLoad<T>| (bearable / users as u64).max(idle).max(load.promised);
         free.retain(|(load, history)| load.used.min(*history) > share(load));
         free.sort_by_key(|(load, history)| Reverse(history - share(load)));
         let needed = free.into_iter().take_while(|(_, history)| {
@@ -179,8 +181,8 @@ impl ResourceCycle {
         needed.map(|(load, _)| (load, share(load))).collect()
     }
 
-    fn impose(&mut self, database: DatabaseId, level: Level, share: u64, now_ms: u64) {
-        let Some(account) = self.accounts.get_mut(&database) else { return };
+    fn impose(&mut self, tenant: T, level: Level, share: u64, now_ms: u64) {
+        let Some(account) = self.accounts.get_mut(&tenant) else { return };
         if let Some(sanction) = &mut account.sanction {
             sanction.level = sanction.level.max(level);
             return;

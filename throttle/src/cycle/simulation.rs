@@ -51,7 +51,7 @@ impl Tenants {
             } else {
                 demand * self.dice.random_range(70..130) / 100
             };
-            TenantLoad { database, used, promised: 0, only_if_heavy: false }
+            TenantLoad { tenant: database, used, promised: 0, only_if_heavy: false }
         };
         let loads: Vec<TenantLoad> = self.demands.iter().enumerate().map(load).collect();
         let total = loads.iter().map(|load| load.used).sum();
@@ -137,7 +137,7 @@ fn above_the_hard_threshold_only_the_idle_and_the_promised_are_spared() {
     let mut cycle = ResourceCycle::new(Resource::DataSpace, CYCLE_MS);
     let uses = [(0, 0, false), (1, 0, false), (MB, 2 * MB, false), (1_000, 0, true), (50 * MB, 0, true)];
     let load = |(at, (used, promised, only_if_heavy))| TenantLoad {
-        database: DatabaseId(at as u64),
+        tenant: DatabaseId(at as u64),
         used,
         promised,
         only_if_heavy,
@@ -154,7 +154,7 @@ fn a_shortage_of_memory_is_laid_to_who_has_most_now() {
     let mut cycle = ResourceCycle::new(Resource::Memory, CYCLE_MS);
     let loads = |uses: [u64; 2]| {
         [0, 1].map(|at| TenantLoad {
-            database: DatabaseId(at),
+            tenant: DatabaseId(at),
             used: uses[at as usize] * MB,
             promised: 0,
             only_if_heavy: false,

@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("fleet", "model"),
     ("partition-map", "model transport recorded"),
     ("reconfig-agent", "clock model pg-files transport fleet recorded"),
-    ("archive", "model pg-files recorded"),
+    ("archive", "clock model pg-files recorded"),
     ("backup", "clock model fleet transport partition-map reconfig-agent archive recorded"),
     ("sql", "recorded"),
     ("proxy", "clock model transport throttle sql recorded"),

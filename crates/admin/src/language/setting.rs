@@ -9,7 +9,7 @@ use quorate_model::objective::UNLIMITED;
 use quorate_model::parameters::ParameterChanges;
 use quorate_model::parameters::ParameterValue;
 use quorate_model::settings::{self, Setting, SettingKind, SettingScope};
-use quorate_model::{AllowList, SqlError};
+use quorate_model::{AllowList, SqlError, Term};
 use quorate_proxy::certificate::ClientAuthorities;
 
 const MAX_RECOVERY_KEYS: usize = 16;
@@ -44,6 +44,30 @@ pub fn read_changes(
         }
         if cursor.symbol(',').is_err() {
             return if is_list { cursor.symbol(')') } else { Ok(()) }.map(|()| (changes, parameters));
+        }
+    }
+}
+
+/// Reads what follows `SET BUDGET` or `RESET BUDGET`. A reset without names is of the whole budget.
+pub fn read_budget(cursor: &mut TokenCursor<'_>, is_reset: bool) -> Result<SettingChanges, SqlError> {
+    let all = || Term::ALL.into_iter().filter_map(|term| Some((term.name(), term.budget_setting()?)));
+    if is_reset && cursor.peek().is_none() {
+        return Ok(all().map(|(_, setting)| (setting, None)).collect());
+    }
+    let (is_list, mut changes) = (cursor.symbol('(').is_ok(), SettingChanges::new());
+    loop {
+        let at = cursor.at();
+        let found = all().find(|(name, setting)| cursor.accept(name) || cursor.accept(setting.name));
+        let (name, setting) = found.ok_or_else(|| {
+            let names = Vec::from_iter(all().map(|(name, _)| name));
+            cursor.unexpected(&names).hint(format!("A budget has {}.", names.join(", ")))
+        })?;
+        if changes.iter().any(|(earlier, _)| *earlier == setting) {
+            return Err(SqlError::syntax(format!("{name} is given twice")).at(at));
+        }
+        changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
+        if cursor.symbol(',').is_err() {
+            return if is_list { cursor.symbol(')') } else { Ok(()) }.map(|()| changes);
         }
     }
 }

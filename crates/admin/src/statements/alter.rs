@@ -4,7 +4,7 @@ use super::passwords::{Password, SetServerPassword};
 use super::refresh_collation::RefreshCollation;
 use super::{StatementSpec, archive_settings, objective};
 use crate::language::cursor::TokenCursor;
-use crate::language::setting::{SettingChanges, read_changes};
+use crate::language::setting::{SettingChanges, read_budget, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
@@ -45,9 +45,9 @@ pub const SERVER: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
     permission: Permission::ADMIN,
     syntax: "ALTER SERVER s SET name = value, or SET (name = value, …), or RESET name, or RESET (name, …), or RESET ALL; \
-        ALTER SERVER s PASSWORD 'p'",
+        ALTER SERVER s SET BUDGET (name = value, …), or RESET BUDGET [(name, …)]; ALTER SERVER s PASSWORD 'p'",
     help: "changes settings of a logical server, which its databases inherit; RESET ALL: its tier and resource limits; \
-        PASSWORD: that of its admin login, in all its databases and in later ones",
+        BUDGET: the cpu_max, memory, temp_files, sessions, storage and log_rate that its databases share; PASSWORD: that of its admin login, in all its databases and in later ones",
     example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
     parse: |cursor| {
         let server = cursor.name("the name of a server")?;
@@ -123,6 +123,12 @@ fn read(
     let (changes, parameters) = if is_all {
         let limits = scope.settings().filter(|setting| setting.group == SettingGroup::Limits);
         (limits.map(|setting| (setting, None)).collect(), ParameterChanges::new())
+    } else if cursor.accept("BUDGET") {
+        if scope != SettingScope::Server {
+            return Err(SqlError::syntax("only a logical server has a budget")
+                .hint("Use ALTER SERVER s SET BUDGET (…)."));
+        }
+        (read_budget(cursor, is_reset)?, ParameterChanges::new())
     } else {
         read_changes(cursor, scope, is_reset)?
     };
@@ -212,6 +218,9 @@ impl AdminStatement for AlterSettings {
         }
         if has(SettingGroup::Limits) && !(has_memory && changes.len() == 1) {
             objective::tell_consequences(session, &before, &after, changes).await;
+        }
+        if let (true, SettingOwner::Server(server)) = (has(SettingGroup::Budget), owner) {
+            objective::tell_of_budget(session, &after, server, changes).await;
         }
         if has(SettingGroup::Backups) {
             let [before, after] = [&before, &after].map(|map| archive_settings::policy(map, owner));

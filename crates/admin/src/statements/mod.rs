@@ -51,10 +51,12 @@ mod show_operations;
 mod show_pools;
 mod show_replicas;
 mod show_ring;
+mod show_server;
 mod show_servers;
 mod show_settings;
 mod show_status;
 mod show_throttle;
+mod show_usage;
 mod show_version;
 mod superuser;
 mod suspect_node;
@@ -115,6 +117,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_cluster::SPEC,
     parameters::SPEC,
     show_servers::SPEC,
+    show_server::SPEC,
+    show_usage::SPEC,
     show_databases::SPEC,
     dropped::SHOW,
     backups::SHOW_BACKUPS,

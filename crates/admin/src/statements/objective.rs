@@ -3,8 +3,8 @@
 use crate::language::setting::SettingChanges;
 use crate::statement::StatementContext;
 use quorate_model::capacity::RESERVED_CONNECTIONS;
-use quorate_model::settings::{CPU, CPU_MAX, SESSIONS, TIER};
-use quorate_model::{ClusterSetting, Database, PartitionMap, PoolMode, Term};
+use quorate_model::settings::{BUDGET_CPU_MAX, CPU, CPU_MAX, SESSIONS, TIER};
+use quorate_model::{ClusterSetting, Database, NodeId, PartitionMap, PoolMode, Server, Term};
 use std::collections::BTreeSet;
 
 /// Databases that one statement writes notices about.
@@ -29,6 +29,22 @@ pub async fn tell_consequences(
     session.notice(notice).await;
     if changes.iter().any(|(setting, _)| [TIER, SESSIONS, CPU, CPU_MAX].contains(setting)) {
         warn_of_gaps(session, after, &changed).await;
+    }
+}
+
+pub async fn tell_of_budget(
+    session: &StatementContext,
+    map: &PartitionMap,
+    server: &Server,
+    changes: &SettingChanges,
+) {
+    let name = &server.name;
+    session.notice(format!("the change applies within a second, to open sessions too; SHOW SERVER {name} shows the budget and its use")).await;
+    if changes.iter().any(|(setting, _)| **setting == BUDGET_CPU_MAX)
+        && map.budget(server.id).get(Term::CpuMax).is_some()
+    {
+        let replicas = map.databases_of(server.id).flat_map(|database| database.replicas.values());
+        warn_of_missing_cgroups(session, map, replicas.map(|replica| replica.node).collect()).await;
     }
 }
 
@@ -62,6 +78,10 @@ pub async fn warn_of_gaps(session: &StatementContext, map: &PartitionMap, databa
         .filter(needs_shares)
         .flat_map(|d| d.replicas.values().map(|replica| replica.node))
         .collect();
+    warn_of_missing_cgroups(session, map, nodes).await;
+}
+
+async fn warn_of_missing_cgroups(session: &StatementContext, map: &PartitionMap, nodes: BTreeSet<NodeId>) {
     if nodes.is_empty() {
         return;
     }

@@ -68,6 +68,17 @@ struct Scope {
     month: Option<Month>,
 }
 
+/// Reads `MONTH 'yyyy-mm'`, if it follows.
+pub fn read_month(cursor: &mut TokenCursor<'_>) -> Result<Option<Month>, SqlError> {
+    if !cursor.accept("MONTH") {
+        return Ok(None);
+    }
+    let typed = cursor.quantity("a month, as in '2026-03'")?;
+    Month::named(&typed).map(Some).ok_or_else(|| {
+        SqlError::invalid_value(format!("\"{typed}\" is not a month")).hint("Write it as in '2026-03'.")
+    })
+}
+
 impl Scope {
     fn parse(cursor: &mut TokenCursor<'_>) -> Result<Scope, SqlError> {
         let target = if cursor.accept("SERVER") {
@@ -79,14 +90,7 @@ impl Scope {
         } else {
             Target::All
         };
-        if !cursor.accept("MONTH") {
-            return Ok(Scope { target, month: None });
-        }
-        let typed = cursor.quantity("a month, as in '2026-03'")?;
-        let month = Month::named(&typed).ok_or_else(|| {
-            SqlError::invalid_value(format!("\"{typed}\" is not a month")).hint("Write it as in '2026-03'.")
-        })?;
-        Ok(Scope { target, month: Some(month) })
+        Ok(Scope { target, month: read_month(cursor)? })
     }
 
     /// The map and the time, if the month is known.

@@ -1,11 +1,12 @@
 //! `SHOW THROTTLE`: what each limited database uses, and who is throttled why.
 
 use super::StatementSpec;
+use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_governor::exchange::ThrottleReport;
-use quorate_model::{Database, NodeId, PartitionMap, SqlError, Term};
+use quorate_model::{Database, NodeId, PartitionMap, Server, SqlError, Term};
 use quorate_throttle::{Resource, Verdict};
 use std::collections::BTreeMap;
 
@@ -14,18 +15,18 @@ pub const SPEC: StatementSpec = show!(
     VIEWER,
     COLUMNS,
     show_throttle,
-    "lists each resource that a database's objective limits or that it was throttled for"
+    "lists each resource that a database's objective or a server's budget limits, or that a database was throttled for"
 );
 
 const COLUMNS: &[Column] = &[
-    text("tenant", "The database, as server.database."),
+    text("tenant", "The database, as server.database, or a server for its budget."),
     text("resource", "As in the DETAIL of its clients' errors."),
     text(
         "use",
         "In the last second. Of workers, those that run or wait. Of sessions' memory and of transactions, the largest. Of a machine's resource, when it was throttled.",
     ),
     text("promised", "Processors, or statements that never wait. Of a machine's resource, its share."),
-    text("at_most", "The objective's limit, or NULL."),
+    text("at_most", "The limit, or NULL."),
     text(
         "mode",
         "none, no-insert-update, no-writes or nothing. With none, single requests wait or are refused. NULL outside an incident.",
@@ -39,6 +40,13 @@ const COLUMNS: &[Column] = &[
 
 async fn show_throttle(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
     let map = session.fresh_map().await;
+    let reports = reports(session, &map).await;
+    let budgets = map.servers.values().flat_map(|server| budget_rows(&map, server, &reports));
+    Ok(map.databases.values().flat_map(|database| rows(&map, database, &reports)).chain(budgets).collect())
+}
+
+/// Warns of the nodes that do not answer.
+pub async fn reports(session: &StatementContext, map: &PartitionMap) -> BTreeMap<NodeId, ThrottleReport> {
     let reports = session.context.throttles(true).await;
     let silent = map.nodes.values().filter(|node| !reports.contains_key(&node.id));
     let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
@@ -47,7 +55,63 @@ async fn show_throttle(session: &StatementContext) -> Result<Vec<ResultRow>, Sql
             .warn(format!("{} did not answer, so what is measured there is missing", silent.join(", ")))
             .await;
     }
-    Ok(map.databases.values().flat_map(|database| rows(&map, database, &reports)).collect())
+    reports
+}
+
+/// A database's part of what a budget limits. `None` without the answer of its primary's node.
+pub fn budget_use(
+    database: &Database,
+    term: Term,
+    reports: &BTreeMap<NodeId, ThrottleReport>,
+) -> Option<u64> {
+    let resource = match term {
+        Term::Sessions => {
+            return Some(reports.values().filter_map(|report| report.sessions.get(&database.id)).sum());
+        }
+        Term::CpuMax => Resource::Cpu,
+        Term::Memory => Resource::Memory,
+        Term::TempFiles => Resource::BudgetTempFiles,
+        Term::Storage => Resource::DatabaseSize,
+        _ => Resource::LogRate,
+    };
+    let at_primary = reports.get(&database.primary_node()?)?.databases.get(&database.id)?;
+    Some(at_primary.used.get(&resource).copied().unwrap_or(0))
+}
+
+/// What holds on each node has a row for each node with a primary.
+fn budget_rows(
+    map: &PartitionMap,
+    server: &Server,
+    reports: &BTreeMap<NodeId, ThrottleReport>,
+) -> Vec<ResultRow> {
+    let (budget, mut rows) = (map.budget(server.id), Vec::new());
+    for (term, at_most) in Term::ALL.into_iter().filter_map(|term| Some((term, budget.get(term)?))) {
+        let is_per_node = matches!(term, Term::CpuMax | Term::Memory | Term::TempFiles);
+        let mut sums: BTreeMap<Option<NodeId>, u64> = BTreeMap::new();
+        for database in map.databases_of(server.id) {
+            let node = database.node_of(database.current.primary).filter(|_| is_per_node);
+            *sums.entry(node).or_default() += budget_use(database, term, reports).unwrap_or(0);
+        }
+        let resource = Resource::ALL.into_iter().find(|resource| resource.budget() == Some(term));
+        for (node, used) in sums {
+            let of_nodes = reports.iter().filter(|(id, _)| node.is_none_or(|node| node == **id));
+            let all = of_nodes.flat_map(|(_, report)| {
+                map.databases_of(server.id).filter_map(|of| report.databases.get(&of.id))
+            });
+            let incidents: u64 = all.filter_map(|throttle| throttle.incidents.get(&resource?)).sum();
+            let (name, unit) = (resource.map_or("budget-cpu", Resource::name), term.unit());
+            let mut row: ResultRow = vec![
+                server.name.as_str().into(),
+                name.into(),
+                unit.show(used).into(),
+                Null,
+                unit.show(at_most).into(),
+            ];
+            row.extend([Null, Null, Null, incidents.into(), node.map(|node| map.name_of(node)).into(), Null]);
+            rows.push(row);
+        }
+    }
+    rows
 }
 
 fn rows(
@@ -62,9 +126,7 @@ fn rows(
     for resource in Resource::ALL {
         let at_most = resource.limit().and_then(|term| objective.get(term));
         let (used, promised) = match resource {
-            Resource::Sessions => {
-                (Some(reports.values().filter_map(|report| report.sessions.get(&database.id)).sum()), None)
-            }
+            Resource::Sessions => (budget_use(database, Term::Sessions, reports), None),
             _ => (
                 at_primary.and_then(|throttle| throttle.used.get(&resource).copied()),
                 match resource {
@@ -77,18 +139,21 @@ fn rows(
         let incidents: u64 = all().filter_map(|throttle| throttle.incidents.get(&resource)).sum();
         let mut verdicts: Vec<Option<&Verdict>> =
             all().flat_map(|t| &t.verdicts).filter(|v| v.resource == resource).map(Some).collect();
-        if verdicts.is_empty() && (at_most.or(promised).is_some() || incidents > 0) {
+        if verdicts.is_empty()
+            && (at_most.or(promised).is_some() || incidents > 0 && resource.budget().is_none())
+        {
             verdicts.push(None);
         }
         for verdict in verdicts {
             let show = |value: Option<u64>| value.map(|value| resource.unit().show(value)).into();
             let of_machine = verdict.filter(|_| resource.limit().is_none());
+            let (share, is_budget) = (of_machine.map(|verdict| verdict.share), resource.budget().is_some());
             rows.push(vec![
                 map.full_name(database).into(),
                 resource.name().into(),
                 show(of_machine.map(|verdict| verdict.used).or(used)),
-                show(of_machine.map(|verdict| verdict.share).or(promised)),
-                show(at_most),
+                show(share.filter(|_| !is_budget).or(promised)),
+                show(at_most.or(share.filter(|_| is_budget))),
                 verdict.map(|verdict| verdict.mode.name()).into(),
                 verdict.map(Verdict::code).into(),
                 verdict.map(|verdict| iso8601(verdict.since_ms)).into(),

@@ -196,6 +196,10 @@ impl AdminContext for FakeCluster {
         self.usable_nodes().into_iter().map(report).collect()
     }
 
+    async fn record_usage(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     async fn reachability(&self) -> Reachability {
         let nodes = self.map().nodes.values().map(|node| (node.id, node.name.clone())).collect();
         Reachability {

@@ -56,6 +56,7 @@ impl Packer {
 
     /// Appends to the file that was begun last. Only a file's last block is short.
     pub fn add_block(&mut self, bytes: &[u8]) -> ArchiveResult<()> {
+        quorate_clock::background::pace();
         if self.full.is_closed() {
             return Err(given_up());
         }

@@ -51,6 +51,25 @@ pub struct AvailabilityArgs {
     client: ClientArgs,
 }
 
+#[derive(Args)]
+pub struct ServerArgs {
+    /// The logical server.
+    server: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct UsageArgs {
+    /// Only this logical server.
+    server: Option<String>,
+    /// As in 2026-03. Default: this month.
+    #[arg(long)]
+    month: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
 #[derive(Subcommand)]
 pub enum TokenCommand {
     /// Make a token and print it. Whoever has it can make a machine a node, with access to all data.
@@ -142,6 +161,16 @@ pub async fn availability(args: AvailabilityArgs) -> anyhow::Result<()> {
     let month = args.month.map(|month| format!(" MONTH {}", quote::text(&month)));
     run(&args.client, &format!("SHOW {what}{}{}", target.unwrap_or_default(), month.unwrap_or_default()))
         .await
+}
+
+pub async fn server(args: ServerArgs) -> anyhow::Result<()> {
+    run(&args.client, &format!("SHOW SERVER {}", quote::name(args.server.trim()))).await
+}
+
+pub async fn usage(args: UsageArgs) -> anyhow::Result<()> {
+    let server = args.server.map(|server| format!(" SERVER {}", quote::name(server.trim())));
+    let month = args.month.map(|month| format!(" MONTH {}", quote::text(&month)));
+    run(&args.client, &format!("SHOW USAGE{}{}", server.unwrap_or_default(), month.unwrap_or_default())).await
 }
 
 pub async fn token(command: TokenCommand) -> anyhow::Result<()> {

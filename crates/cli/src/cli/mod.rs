@@ -100,6 +100,10 @@ pub enum CliCommand {
     Upgrade(upgrade::UpgradeArgs),
     /// Show how available databases and servers were, as SHOW AVAILABILITY does.
     Availability(admin::AvailabilityArgs),
+    #[command(about = about("SHOW SERVER"))]
+    Server(admin::ServerArgs),
+    #[command(about = about("SHOW USAGE"))]
+    Usage(admin::UsageArgs),
     /// Run statements of the admin port; "SHOW HELP" lists them.
     Admin(admin::AdminArgs),
     /// Tell whether this machine's node serves, in one line and by the exit status.
@@ -175,6 +179,8 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::ForceRecover(args) => block_on(orders::force_recover(args)),
         CliCommand::RecoverCluster(args) => block_on(orders::recover_cluster(args)),
         CliCommand::Availability(args) => block_on(admin::availability(args)),
+        CliCommand::Server(args) => block_on(admin::server(args)),
+        CliCommand::Usage(args) => block_on(admin::usage(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),
         CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),

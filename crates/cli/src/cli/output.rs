@@ -21,6 +21,7 @@ enum OutputFormat {
     Table,
     Json,
     Tsv,
+    Csv,
 }
 
 /// A result with named columns.
@@ -96,7 +97,7 @@ impl OutputArgs {
         match self.format() {
             OutputFormat::Table => print(text),
             OutputFormat::Json => print(&object(&columns, &row)),
-            OutputFormat::Tsv => self.table(&OutputTable { columns, rows: vec![row] }),
+            OutputFormat::Tsv | OutputFormat::Csv => self.table(&OutputTable { columns, rows: vec![row] }),
         }
     }
 }
@@ -122,6 +123,11 @@ fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> 
             let lines = rows.iter().map(|row| row.iter().map(field).collect::<Vec<_>>().join("\t"));
             [columns.join("\t")].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
         }
+        OutputFormat::Csv => {
+            let field = |value: &Value| value.as_str().map_or_else(|| text(value, ""), csv_text);
+            let lines = rows.iter().map(|row| row.iter().map(field).collect::<Vec<_>>().join(","));
+            [columns.join(",")].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
+        }
         OutputFormat::Table => {
             // No borders, so that it can be pasted.
             let mut table = Table::new();
@@ -133,6 +139,31 @@ fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> 
             table.trim_fmt()
         }
     }
+}
+
+/// In quotes, as RFC 4180 allows. What a spreadsheet would take for a formula, a date or a truth value begins with `'`.
+fn csv_text(text: &str) -> String {
+    const MONTHS: [&str; 12] = [
+        "january",
+        "february",
+        "march",
+        "april",
+        "may",
+        "june",
+        "july",
+        "august",
+        "september",
+        "october",
+        "november",
+        "december",
+    ];
+    let lower = text.to_lowercase();
+    let word = lower.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
+    let is_date =
+        word.len() >= 3 && word.len() < lower.len() && MONTHS.iter().any(|month| month.starts_with(word));
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
+    let mark = if is_formula || is_date || lower == "true" || lower == "false" { "'" } else { "" };
+    format!("\"{mark}{}\"", text.replace('"', "\"\""))
 }
 
 /// Keeps the order of the columns.
@@ -162,6 +193,16 @@ pub fn say(text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_in_a_csv_stays_text() {
+        let texts = ["shop", "a,\"b\"", "=1+1", " @x", "mar-1", "dec2026", "market1", "true"];
+        let mut row = Vec::from(texts.map(Value::from));
+        row.extend([Value::Null, (-1.5).into()]);
+        let table = OutputTable { columns: vec!["a".into(), "b".into()], rows: vec![row] };
+        let expected = r#""shop","a,""b""","'=1+1","' @x","'mar-1","'dec2026","market1","'true",,-1.5"#;
+        assert_eq!(render(&table, OutputFormat::Csv), format!("a,b\n{expected}"));
+    }
 
     #[test]
     fn every_format_keeps_a_value_in_its_field() {

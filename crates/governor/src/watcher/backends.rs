@@ -1,18 +1,22 @@
 //! Measures a replica's processes, limits their memory and temporary files, and interrupts those that must stop.
 
-use super::memory::MemoryWatch;
+use super::cpu::{CpuMeter, CpuSample};
+use super::sessions::{self, SessionWatch};
 use super::{PACE, WatchRound, Watched};
 use crate::files::trim_log;
-use crate::victims::{self, Growth, OpenTransactions};
+use crate::records::Usage;
+use crate::victims::{self, Excess, Growth, OpenTransactions};
 use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
 use quorate_proxy::{BackendActivity, BackendInterruption, InstanceActivity};
-use quorate_reconfig_agent::instance::{DiskUse, PostmasterState};
-use quorate_throttle::{Level, Mode, Resource, Verdict, process};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_reconfig_agent::instance::DiskUse;
+use quorate_throttle::{Level, Mode, Resource, Verdict};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Of a database without a backend.
+const IDLE_PACE: Duration = Duration::from_secs(5);
 /// While statements run that began before the mode: shortly after it began, and later.
 const ONSET_PACE: Duration = Duration::from_millis(10);
 const STRAGGLER_PACE: Duration = Duration::from_millis(100);
@@ -25,40 +29,15 @@ const HARMLESS_GROWTH: u64 = 1 << 20;
 pub struct BackendWatch {
     /// The last full step, and its objective.
     stepped: Option<(Instant, Objective)>,
-    /// Of each process, and of all that the postmaster has had.
-    cpu_ms: BTreeMap<u32, u64>,
-    total_cpu_ms: Option<(u32, u64)>,
+    cpu: CpuMeter,
     read_bytes: Option<u64>,
-    /// Log, output and logins as of the last full step.
+    /// WAL position, output and logins as of the last full step.
     totals: [u64; 3],
-    memory: MemoryWatch,
+    sessions: SessionWatch,
     transactions: OpenTransactions,
     /// When the mode began, and the database's size when it was last looked at.
     restricted: Option<(Instant, u64)>,
     last_fault: String,
-}
-
-/// The postmaster's children.
-#[derive(Default)]
-struct Processes {
-    cpu_ms: BTreeMap<u32, u64>,
-    total_cpu_ms: u64,
-    memory: BTreeMap<u32, u64>,
-}
-
-impl Processes {
-    fn of(postmaster: u32, with_memory: bool) -> Processes {
-        // Read first: a child that ends in between is then missed once, and never counted twice.
-        let own = process::times(postmaster).unwrap_or_default();
-        let children = process::children(postmaster);
-        let cpu_ms: BTreeMap<u32, u64> =
-            process::measure_all(&children, |pid| Some(process::times(pid)?.cpu_ms));
-        Processes {
-            total_cpu_ms: own.cpu_ms + own.children_cpu_ms + cpu_ms.values().sum::<u64>(),
-            cpu_ms,
-            memory: process::measure_all(if with_memory { &children } else { &[] }, process::private_bytes),
-        }
-    }
 }
 
 impl BackendWatch {
@@ -67,37 +46,53 @@ impl BackendWatch {
         let objective = round.tenant.objective;
         let disk_use = DiskUse {
             temp_file_bytes: objective.get(Term::TempFiles),
-            writes_evenly: objective.get(Term::LogRate).is_some(),
+            writes_evenly: objective.get(Term::LogRate).or(round.tenant.budget.get(Term::LogRate)).is_some(),
         };
         if let Err(error) = watched.instance.limit_disk_use(disk_use).await {
             self.log_fault(round, "the objective is not in PostgreSQL's settings", &error);
         }
-        let postmaster = match *watched.instance.process().borrow() {
-            PostmasterState::Running { pid } | PostmasterState::Hung { pid } => Some(pid),
-            _ => None,
+        let (postmaster, is_quiet) = {
+            let usage = watched.usage.lock();
+            let rates =
+                [Resource::Cpu, Resource::LogRate, Resource::Memory].map(|resource| usage.shown(resource));
+            (usage.postmaster, usage.backends.is_empty() && rates == [0; 3])
         };
-        if watched.usage.lock().postmaster != postmaster {
-            watched.report(|usage| (usage.postmaster, usage.backends) = (postmaster, BTreeSet::new()));
-        }
         let Some(postmaster) = postmaster.filter(|_| round.tenant.is_primary) else {
-            self.stepped = None;
+            if self.stepped.take().is_some() {
+                self.cpu = CpuMeter::default();
+                watched.report(|usage| {
+                    let Usage { grown_bytes, read_bytes, cpu_ms, wal_bytes, postmaster, .. } = *usage;
+                    let shown = usage
+                        .shown
+                        .get_key_value(&Resource::DatabaseSize)
+                        .map(|(size, bytes)| (*size, *bytes));
+                    let shown = shown.into_iter().collect();
+                    *usage = Usage {
+                        grown_bytes,
+                        read_bytes,
+                        cpu_ms,
+                        wal_bytes,
+                        postmaster,
+                        shown,
+                        ..Usage::default()
+                    };
+                });
+            }
             return PACE;
         };
         let pause = self.enforce_mode(watched, round).await;
-        let is_needed = round.attention.has_objectives
-            || round.attention.memory
-            || !objective.is_empty()
-            || self.memory.is_in_use();
-        let is_due = self.stepped.is_none_or(|(at, before)| at.elapsed() >= PACE || before != objective);
-        if is_needed && is_due {
+        let (has_limits, pace) =
+            (sessions::has_limits(&round.tenant), if is_quiet { IDLE_PACE } else { PACE });
+        if self.stepped.is_none_or(|(at, before)| at.elapsed() >= pace || before != objective) {
             self.observe(watched, round, postmaster).await;
-        } else if round.gate.sessions() > 0
-            && self.memory.is_exceeded(postmaster).await
+        } else if has_limits
+            && round.gate.sessions() > 0
+            && self.measure_sessions(watched, round, postmaster).await
             && let Some(activity) = self.activity(round, false).await
         {
-            self.limit_memory(round, postmaster, &activity.backends).await;
+            self.stop_oversized(round, &activity.backends).await;
         }
-        if self.memory.is_in_use() { pause.min(MEMORY_PACE) } else { pause }
+        if has_limits { pause.min(MEMORY_PACE) } else { pause }
     }
 
     async fn enforce_mode(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
@@ -119,7 +114,7 @@ impl BackendWatch {
             let backends = self.activity(round, false).await.unwrap_or_default().backends;
             let victims = victims::of_mode(
                 verdict.mode,
-                Growth { goes_on, is_over_quota: verdict.resource == Resource::DatabaseSize, spilling },
+                Growth { goes_on, is_over_quota: verdict.resource.is_quota(), spilling },
                 &backends,
             );
             self.interrupt(
@@ -138,53 +133,47 @@ impl BackendWatch {
 
     async fn observe(&mut self, watched: &Watched, round: &WatchRound, postmaster: u32) {
         let (objective, allowance) = (round.tenant.objective, &round.gate.allowance);
-        let with_memory = round.attention.memory || objective.get(Term::SessionMemory).is_some();
-        let log = watched.instance.paths().log.clone();
+        let (log, backends) = (watched.instance.paths().log.clone(), watched.usage.lock().backends.clone());
+        let (mut meter, trims) = (std::mem::take(&mut self.cpu), round.attention.has_objectives);
         let look = move || {
-            trim_log(&log);
-            Processes::of(postmaster, with_memory)
+            trims.then(|| trim_log(&log));
+            (meter.sample(postmaster, |pid| backends.contains_key(&pid)), meter)
         };
-        let Ok(now) = tokio::task::spawn_blocking(look).await else {
-            return;
-        };
+        let Ok((cpu, meter)) = tokio::task::spawn_blocking(look).await else { return };
+        self.cpu = meter;
         let before = self.stepped.replace((Instant::now(), objective));
-        let per_second = |amount: u64| {
-            before
-                .map_or(0, |(at, _)| amount.saturating_mul(1_000) / (at.elapsed().as_millis() as u64).max(1))
-        };
-        let known =
-            self.total_cpu_ms.filter(|(pid, _)| *pid == postmaster).map_or(now.total_cpu_ms, |(_, ms)| ms);
-        let spent_ms = now.total_cpu_ms.saturating_sub(known);
-        self.total_cpu_ms = Some((postmaster, known + spent_ms));
-        let totals = [allowance.log.total(), allowance.output.total(), allowance.logins()];
+        let elapsed_ms = before.map(|(at, _)| (at.elapsed().as_millis() as u64).max(1));
+        let per_second = |amount: u64| elapsed_ms.map_or(0, |ms| amount.saturating_mul(1_000) / ms);
+        let last_position = if before.is_some() { self.totals[0] } else { 0 };
+        let position =
+            watched.log_position(&round.tenant).map_or(0, |position| position.0).max(last_position);
+        let totals = [position, allowance.output.total(), allowance.logins()];
         let [log, output, logins] = std::array::from_fn(|at| totals[at].saturating_sub(self.totals[at]));
+        let log = if last_position > 0 { log } else { 0 };
         self.totals = totals;
+        self.measure_sessions(watched, round, postmaster).await;
 
-        // An idle database is not woken.
+        // Without limits, and while it is idle, the database is not asked.
         let is_idle = round.gate.sessions() == 0
-            && spent_ms == 0
+            && cpu.spent_ms == 0
             && before.is_some_and(|(_, before)| before == objective);
-        let activity = if is_idle {
-            None
-        } else {
-            self.activity(round, objective.get(Term::TransactionLocks).is_some()).await
-        };
+        let is_needed =
+            round.attention.has_objectives || round.attention.is_short_of_memory || round.tenant.has_limits();
         let mut read = 0;
-        if let Some(activity) = &activity {
+        if is_idle || !is_needed {
+            self.transactions = OpenTransactions::default();
+        } else if let Some(activity) =
+            self.activity(round, objective.get(Term::TransactionLocks).is_some()).await
+        {
             read = activity
                 .read_bytes
                 .saturating_sub(self.read_bytes.replace(activity.read_bytes).unwrap_or(u64::MAX));
-            self.limit_memory(round, postmaster, &activity.backends).await;
-            self.limit_transactions(
-                round,
-                &activity.backends,
-                &now,
-                (if before.is_some() { log } else { 0 }, spent_ms),
-            )
-            .await;
+            self.stop_oversized(round, &activity.backends).await;
+            self.limit_transactions(round, &activity.backends, &cpu, log).await;
             let verdict = round.verdicts.iter().find(|verdict| verdict.resource == Resource::Memory);
-            if let Some(verdict) = verdict.filter(|_| round.attention.is_short_of_memory)
-                && let Some(victim) = victims::of_memory(&activity.backends, &now.memory)
+            let victim = victims::of_memory(&activity.backends, &watched.usage.lock().session_memory);
+            if let Some((victim, verdict)) =
+                victim.zip(verdict).filter(|_| round.attention.is_short_of_memory)
             {
                 self.interrupt(
                     round,
@@ -193,90 +182,77 @@ impl BackendWatch {
                 )
                 .await;
             }
-        } else if is_idle {
-            self.transactions = OpenTransactions::default();
+            watched.report(|usage| {
+                (usage.needed_log_bytes, usage.log_budget_bytes) =
+                    (activity.needed_log_bytes, watched.instance.wal_budget_bytes());
+            });
         }
         watched.report(|usage| {
-            if let Some(activity) = &activity {
-                usage.backends = activity.backends.iter().map(|backend| backend.pid).collect();
-                usage.needed_log_bytes = activity.needed_log_bytes;
-                usage.log_budget_bytes = watched.instance.wal_budget_bytes();
-            }
-            let sizes = || usage.backends.iter().filter_map(|pid| now.memory.get(pid)).copied();
-            let (memory_bytes, largest) = (sizes().sum(), sizes().max().unwrap_or(0));
-            (usage.cpu_ms, usage.read_bytes, usage.memory_bytes) =
-                (usage.cpu_ms + spent_ms, usage.read_bytes + read, memory_bytes);
+            (usage.cpu_ms, usage.read_bytes, usage.wal_bytes) =
+                (usage.cpu_ms + cpu.spent_ms, usage.read_bytes + read, usage.wal_bytes + log);
+            (usage.busy, usage.runnable, usage.base_backups) = (cpu.busy, cpu.runnable, cpu.base_backups);
+            usage.session_millicores = per_second(cpu.sessions_ms);
             let rates = [
-                (Resource::Cpu, spent_ms),
+                (Resource::Cpu, cpu.spent_ms),
                 (Resource::LogRate, log),
                 (Resource::OutputRate, output),
                 (Resource::Logins, logins),
             ];
             usage.shown.extend(rates.map(|(resource, amount)| (resource, per_second(amount))));
-            usage.shown.insert(Resource::SessionMemory, largest);
             for resource in [Resource::TransactionAge, Resource::TransactionLog, Resource::TransactionLocks] {
                 usage.shown.insert(resource, self.transactions.largest.get(&resource).copied().unwrap_or(0));
             }
         });
-        self.cpu_ms = now.cpu_ms;
     }
 
-    async fn limit_memory(&mut self, round: &WatchRound, postmaster: u32, backends: &[BackendActivity]) {
-        let limit = round.tenant.objective.get(Term::SessionMemory);
-        // A process that has only just started may be a backend that the observation has missed.
-        let is_other =
-            |pid: &u32| self.cpu_ms.contains_key(pid) && backends.iter().all(|backend| backend.pid != *pid);
-        self.memory.spared = process::children(postmaster).into_iter().filter(is_other).collect();
-        let (victims, outcome) = self.memory.step(limit, backends).await;
-        if let Err(error) = outcome {
-            self.log_fault(round, "session_memory is not applied", &error);
+    /// Returns whether some session is beyond a limit.
+    async fn measure_sessions(&mut self, watched: &Watched, round: &WatchRound, postmaster: u32) -> bool {
+        let is_exceeded = self.sessions.measure(watched, round, postmaster).await;
+        let pids = watched.usage.lock().backends.keys().copied().collect();
+        if let Err(error) = self.sessions.set_kernel_limits(round, pids) {
+            self.log_fault(round, "the limit of memory is not applied", &error);
         }
-        for how in [BackendInterruption::Cancel, BackendInterruption::Terminate] {
-            let reached = |size| {
-                round.gate.allowance.reached(
-                    Resource::SessionMemory,
-                    Level::Hard,
-                    (size, limit.unwrap_or(0)),
-                    unix_ms(),
-                )
-            };
-            let chosen = victims
-                .iter()
-                .filter(|victim| victim.2 == how)
-                .map(|(backend, size, _)| ((*backend).clone(), reached(*size)));
-            self.interrupt(round, chosen.collect(), how).await;
-        }
+        is_exceeded
+    }
+
+    async fn stop_oversized(&mut self, round: &WatchRound, backends: &[BackendActivity]) {
+        let excesses = self.sessions.excesses(backends);
+        self.stop(round, &excesses).await;
     }
 
     async fn limit_transactions(
         &mut self,
         round: &WatchRound,
         backends: &[BackendActivity],
-        now: &Processes,
-        (log_bytes, spent_ms): (u64, u64),
+        cpu: &CpuSample,
+        log_bytes: u64,
     ) {
-        let allowance = &round.gate.allowance;
-        if allowance.log.rate().is_some() {
+        if round.gate.allowance.log.is_limited() {
             backends.iter().for_each(|backend| backend.note_whether_it_writes());
         }
-        let spent = |pid: u32| {
-            Some((pid, now.cpu_ms.get(&pid)?.saturating_sub(self.cpu_ms.get(&pid).copied().unwrap_or(0))))
-        };
-        let mut cpu_ms: BTreeMap<u32, u64> =
-            backends.iter().filter_map(|backend| spent(backend.pid)).collect();
+        let spent = |backend: &BackendActivity| Some((backend.pid, *cpu.each_ms.get(&backend.pid)?));
+        let mut cpu_ms: BTreeMap<u32, u64> = backends.iter().filter_map(spent).collect();
         // Vacuums and backends that have ended wrote some of the log.
-        cpu_ms.insert(0, spent_ms.saturating_sub(cpu_ms.values().sum()));
+        cpu_ms.insert(0, cpu.spent_ms.saturating_sub(cpu_ms.values().sum()));
         let excesses = self.transactions.step(&round.tenant.objective, backends, log_bytes, &cpu_ms);
+        let signalled = self.stop(round, &excesses).await;
+        self.transactions.note_cancelled(&signalled);
+    }
+
+    /// Returns the backends that were signalled.
+    async fn stop(&mut self, round: &WatchRound, excesses: &[Excess<'_>]) -> Vec<u32> {
+        let mut signalled = Vec::new();
         for how in [BackendInterruption::Cancel, BackendInterruption::Terminate] {
             let victims = excesses.iter().filter(|excess| excess.how == how).map(|excess| {
+                let Excess { resource, used, limit, .. } = *excess;
                 (
                     excess.backend.clone(),
-                    allowance.reached(excess.resource, Level::Hard, (excess.used, excess.limit), unix_ms()),
+                    round.gate.allowance.reached(resource, Level::Hard, (used, limit), unix_ms()),
                 )
             });
-            let signalled = self.interrupt(round, victims.collect(), how).await;
-            self.transactions.note_cancelled(&signalled);
+            signalled.extend(self.interrupt(round, victims.collect(), how).await);
         }
+        signalled
     }
 
     async fn activity(&mut self, round: &WatchRound, counts_locks: bool) -> Option<InstanceActivity> {

@@ -1,95 +1,104 @@
-//! Keeps each of a tenant's backends within `session_memory`.
-//!
-//! The kernel refuses a large allocation at once. A backend that grows step by step is stopped here, while it still has
-//! the memory to abort its transaction: see [`process::limit_memory`].
+//! Measures the memory of each session: its backend's, its parallel workers', and the shared memory of their query.
 
-use quorate_proxy::{BackendActivity, BackendInterruption};
-use quorate_throttle::process;
+use quorate_throttle::process::{self, ProcessMemory};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::time::Duration;
-use tokio::time::Instant;
 
-/// A backend that stays beyond the limit while idle holds the memory in its caches, and is replaced. Its session's state
-/// is known by then.
-const IDLE_PATIENCE: Duration = Duration::from_millis(500);
-/// One that goes on growing catches its cancels.
-const ACTIVE_PATIENCE: Duration = Duration::from_secs(10);
+/// Beyond this many, what is known of the instance's segments is learnt again.
+const MAX_SEGMENTS: usize = 4_096;
 
-/// A backend beyond the limit.
-#[derive(Clone, Copy)]
-struct Oversized {
-    since: Instant,
-    was_active: Instant,
-    size: u64,
+/// Sizes by inode.
+type Segments = BTreeMap<u64, u64>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SessionMemory {
+    pub resident: u64,
+    /// With the backend's address space instead, as the kernel's limit counts it.
+    pub allocated: u64,
 }
 
-#[derive(Default)]
-pub struct MemoryWatch {
-    limit: Option<u64>,
-    limited: BTreeSet<u32>,
-    /// The postmaster's children that are not the tenant's.
-    pub spared: BTreeSet<u32>,
-    oversized: BTreeMap<u32, Oversized>,
+#[derive(Debug, Default)]
+pub struct MemoryMeter {
+    /// The size of each process's mappings when they were read, which takes long, and its segments then.
+    mapped: BTreeMap<u32, (u64, Segments)>,
+    /// Buffers and statistics belong to no session. The postmaster or an idle backend has them, or several sessions.
+    of_instance: BTreeSet<u64>,
 }
 
-impl MemoryWatch {
-    pub fn is_in_use(&self) -> bool {
-        self.limit.is_some()
-    }
-
-    /// Whether some backend may be beyond the limit. It asks only the kernel.
-    pub async fn is_exceeded(&self, postmaster: u32) -> bool {
-        let Some(limit) = self.limit else { return false };
-        let pids = process::children(postmaster).into_iter().filter(|pid| !self.spared.contains(pid));
-        sizes(pids.collect()).await.values().any(|size| *size > limit)
-    }
-
-    /// Returns the backends to stop with their sizes, and whether all limits could be set. The gate limits a new backend
-    /// at once; this reaches older ones and parallel workers.
-    pub async fn step<'a>(
+impl MemoryMeter {
+    /// Blocking. `backends` has the backend of each process's session.
+    pub fn measure(
         &mut self,
-        limit: Option<u64>,
-        backends: &'a [BackendActivity],
-    ) -> (Vec<(&'a BackendActivity, u64, BackendInterruption)>, io::Result<()>) {
-        let has_changed = std::mem::replace(&mut self.limit, limit) != limit;
-        let (limited, oversized) = (std::mem::take(&mut self.limited), std::mem::take(&mut self.oversized));
-        let (mut victims, mut outcome) = (Vec::new(), Ok(()));
-        let watched = backends.iter().filter(|_| has_changed || limit.is_some());
-        let sizes = sizes(watched.map(|backend| backend.pid).collect()).await;
-        for backend in backends {
-            let pid = backend.pid;
-            let Some(&size) = sizes.get(&pid) else { continue };
-            let is_over = limit.is_some_and(|limit| size > limit);
-            if has_changed || is_over || oversized.contains_key(&pid) || !limited.contains(&pid) {
-                outcome = outcome.and(
-                    process::limit_memory(pid, limit)
-                        .or_else(|error| process::times(pid).map_or(Ok(()), |_| Err(error))),
-                );
-            }
-            self.limited.insert(pid);
-            if is_over {
-                let now = Instant::now();
-                let before = oversized.get(&pid).copied().unwrap_or(Oversized {
-                    since: now,
-                    was_active: now,
-                    size: 0,
-                });
-                let was_active = if backend.is_active { now } else { before.was_active };
-                self.oversized.insert(pid, Oversized { was_active, size, ..before });
-                let grows = backend.is_active && size > before.size;
-                if now - was_active >= IDLE_PATIENCE || grows && now - before.since >= ACTIVE_PATIENCE {
-                    victims.push((backend, size, BackendInterruption::Terminate));
-                } else if grows {
-                    victims.push((backend, size, BackendInterruption::Cancel));
-                }
+        postmaster: u32,
+        backends: &BTreeMap<u32, u32>,
+        idle: &BTreeSet<u32>,
+    ) -> BTreeMap<u32, SessionMemory> {
+        let pids =
+            Vec::from_iter(backends.keys().copied().chain((!backends.is_empty()).then_some(postmaster)));
+        let memory = process::measure_all(&pids, process::memory);
+        let mut known = std::mem::take(&mut self.mapped);
+        for (pid, now) in &memory {
+            let is_same = |(mapped, segments): &(u64, Segments)| {
+                *mapped == now.mapped && segments.keys().all(|inode| self.of_instance.contains(inode))
+            };
+            let read = || Some((now.mapped, process::shared_segments(*pid).ok()?));
+            let mapped = known.remove(pid).filter(is_same).or_else(read);
+            self.mapped.extend(mapped.map(|mapped| (*pid, mapped)));
+        }
+        self.add_up(
+            &memory,
+            |pid| backends.get(&pid).copied().filter(|session| !idle.contains(session)),
+            backends,
+        )
+    }
+
+    /// `working` is a process's session, unless that is idle.
+    fn add_up(
+        &mut self,
+        memory: &BTreeMap<u32, ProcessMemory>,
+        working: impl Fn(u32) -> Option<u32>,
+        backends: &BTreeMap<u32, u32>,
+    ) -> BTreeMap<u32, SessionMemory> {
+        if self.of_instance.len() > MAX_SEGMENTS {
+            self.of_instance.clear();
+        }
+        let mut owners: BTreeMap<u64, (Option<u32>, u64)> = BTreeMap::new();
+        for (pid, (_, segments)) in &self.mapped {
+            for (inode, bytes) in segments {
+                let (owner, _) = *owners.entry(*inode).or_insert((working(*pid), *bytes));
+                self.of_instance.extend((owner.is_none() || owner != working(*pid)).then_some(*inode));
             }
         }
-        (victims, outcome)
+        let mut sessions: BTreeMap<u32, SessionMemory> = BTreeMap::new();
+        let mut add = |session, resident, allocated| {
+            let sum = sessions.entry(session).or_default();
+            *sum = SessionMemory { resident: sum.resident + resident, allocated: sum.allocated + allocated };
+        };
+        for (pid, session) in backends {
+            let Some(own) = memory.get(pid) else { continue };
+            add(*session, own.private, if pid == session { own.data } else { own.private });
+        }
+        for (_, (owner, bytes)) in owners.into_iter().filter(|(inode, _)| !self.of_instance.contains(inode)) {
+            owner.into_iter().for_each(|session| add(session, bytes, bytes));
+        }
+        sessions
     }
 }
 
-async fn sizes(pids: Vec<u32>) -> BTreeMap<u32, u64> {
-    let look = move || process::measure_all(&pids, process::data_bytes);
-    tokio::task::spawn_blocking(look).await.unwrap_or_default()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_has_its_workers_and_their_segments_but_not_the_instances() {
+        // The postmaster 1, the session 2 with its worker 3, and the session 4.
+        let segments = [(1, vec![10]), (2, vec![10, 11, 12]), (3, vec![10, 12, 13]), (4, vec![10, 11])];
+        let mapped =
+            segments.map(|(pid, inodes)| (pid, (0, inodes.into_iter().map(|inode| (inode, 100)).collect())));
+        let mut meter = MemoryMeter { mapped: mapped.into(), ..MemoryMeter::default() };
+        let memory = [1, 2, 3, 4].map(|pid| (pid, ProcessMemory { private: 1, data: 5, mapped: 0 })).into();
+        let backends = BTreeMap::from([(2, 2), (3, 2), (4, 4)]);
+        let sessions = meter.add_up(&memory, |pid| backends.get(&pid).copied(), &backends);
+        assert_eq!(sessions[&2], SessionMemory { resident: 202, allocated: 206 });
+        assert_eq!(sessions[&4], SessionMemory { resident: 1, allocated: 5 });
+    }
 }

@@ -1,7 +1,10 @@
 //! Watches one replica: its log, its files and its backends, each as often as its nearest limit needs.
 
 mod backends;
+mod children;
+mod cpu;
 mod memory;
+mod sessions;
 mod size;
 
 use super::board::{Board, WatchRound};
@@ -24,7 +27,7 @@ const PACE: Duration = Duration::from_secs(1);
 const LOG_PACE: Duration = Duration::from_millis(20);
 const QUIET_LOG_PACE: Duration = Duration::from_millis(200);
 
-/// What the three watches of a replica have in common.
+/// What the watches of a replica have in common.
 struct Watched {
     board: Arc<Board>,
     agent: Agent,
@@ -33,6 +36,8 @@ struct Watched {
     files: Mutex<super::files::FileSizes>,
     /// Wakes the watch of the size.
     resized: Notify,
+    /// Wakes the watch of the backends, for their shared memory.
+    has_grown: Notify,
 }
 
 impl Watched {
@@ -58,8 +63,8 @@ impl Watched {
 }
 
 pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
-    let (usage, files, resized) = Default::default();
-    let watched = Watched { board, agent, instance, usage, files, resized };
+    let (usage, files, resized, has_grown) = Default::default();
+    let watched = Watched { board, agent, instance, usage, files, resized, has_grown };
     let size = async {
         let mut watch = SizeWatch::default();
         while let Some(round) = watched.round() {
@@ -71,12 +76,14 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
         let mut watch = BackendWatch::default();
         while let Some(round) = watched.round() {
             let pause = watch.step(&watched, &round).await;
-            if timeout(pause, round.changed.backends.notified()).await.is_ok() {
-                watched.resized.notify_one();
+            tokio::select! {
+                () = round.changed.backends.notified() => watched.resized.notify_one(),
+                () = watched.has_grown.notified() => {}
+                () = sleep(pause) => {}
             }
         }
     };
-    tokio::join!(size, backends, charge_log(&watched));
+    tokio::join!(size, backends, children::run(&watched), charge_log(&watched));
 }
 
 /// For WAL that no acknowledgement has charged yet, such as that of a `COPY`.
@@ -84,7 +91,7 @@ async fn charge_log(watched: &Watched) {
     let mut moved = Instant::now();
     while let Some(WatchRound { tenant, gate, changed, .. }) = watched.round() {
         let (allowance, agent, database) = (&gate.allowance, watched.agent.clone(), tenant.database);
-        if !tenant.is_primary || tenant.objective.is_empty() && allowance.log.rate().is_none() {
+        if !tenant.is_primary || !tenant.has_limits() && !allowance.log.is_limited() {
             allowance.stop_metering_log();
             let _ = timeout(PACE, changed.log.notified()).await;
             continue;
@@ -93,7 +100,7 @@ async fn charge_log(watched: &Watched) {
         if allowance.charge_log(boot_now()) || allowance.log.is_strained(boot_now()) {
             moved = Instant::now();
         }
-        let is_pressing = allowance.log.rate().is_some() && moved.elapsed() < PACE;
+        let is_pressing = allowance.log.is_limited() && moved.elapsed() < PACE;
         sleep(if is_pressing { LOG_PACE } else { QUIET_LOG_PACE }).await;
     }
 }

@@ -1,7 +1,8 @@
-//! Measures a replica's files, for its quota and for the disk's cycle.
+//! Measures a replica's files, for its quota, its server's budget and for the disk's cycle.
 
 use super::{PACE, WatchRound, Watched};
 use crate::files::FileSizes;
+use crate::records::Tenant;
 use quorate_clock::unix_ms;
 use quorate_model::{Lsn, Term};
 use quorate_throttle::cycle::pressure::of_quota;
@@ -26,17 +27,21 @@ pub struct SizeWatch {
     took: Duration,
     bytes_per_ms: u64,
     log_grew: Option<Instant>,
-    /// With the time at which its level began.
-    verdict: Option<(Verdict, Instant)>,
+    /// Of the quota and the budget, each with the time at which its level began.
+    verdicts: [Option<(Verdict, Instant)>; 2],
 }
 
 impl SizeWatch {
     /// Returns the pause until the next step.
     pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
-        let quota = round.tenant.objective.get(Term::Storage);
-        if quota.is_none() && round.attention.space_every.is_none() {
-            if self.verdict.is_some() {
-                watched.board.post_quota(round.tenant.database, None);
+        let Tenant { objective, budget, server, database, is_primary, .. } = round.tenant;
+        let limits = [objective.get(Term::Storage), budget.get(Term::Storage)];
+        if limits == [None; 2] && round.attention.space_every.is_none() {
+            if self.verdicts != [None, None] {
+                watched.board.post_quota(database, Vec::new());
+            }
+            if watched.usage.lock().shown(Resource::DatabaseSize) != round.reported_bytes {
+                watched.report(|usage| _ = usage.shown.insert(Resource::DatabaseSize, round.reported_bytes));
             }
             *self = SizeWatch::default();
             return PACE;
@@ -51,13 +56,34 @@ impl SizeWatch {
             self.measure(watched, position).await;
         }
         let size = watched.files.lock().database;
-        self.cycle(watched, round, size, quota);
-        let is_open = round.tenant.is_primary
-            && self.verdict.as_ref().is_none_or(|(verdict, _)| verdict.level != Level::Hard);
-        let until_quota = quota
-            .filter(|_| is_open)
-            .map(|quota| Duration::from_millis(quota.saturating_sub(size) / FASTEST_BYTES_PER_MS));
-        let pause = until_quota.into_iter().chain(round.attention.space_every).fold(PACE, Duration::min);
+        let of_siblings: u64 = watched.board.with_siblings(|siblings| {
+            siblings
+                .primaries(server)
+                .filter(|other| other.database != database)
+                .map(|other| other.size_bytes)
+                .sum()
+        });
+        let (before, mut pause) =
+            (self.verdicts.clone(), round.attention.space_every.unwrap_or(PACE).min(PACE));
+        for (at, (resource, size)) in
+            [(Resource::DatabaseSize, size), (Resource::BudgetStorage, size + of_siblings)]
+                .into_iter()
+                .enumerate()
+        {
+            self.verdicts[at] =
+                limits[at].and_then(|limit| self.judge(watched, round, resource, (size, limit), &before[at]));
+            let is_open = is_primary
+                && self.verdicts[at].as_ref().is_none_or(|(verdict, _)| verdict.level != Level::Hard);
+            if let Some(limit) = limits[at].filter(|_| is_open) {
+                pause = pause.min(Duration::from_millis(limit.saturating_sub(size) / FASTEST_BYTES_PER_MS));
+            }
+        }
+        if self.verdicts != before {
+            watched.board.post_quota(
+                database,
+                self.verdicts.iter().flatten().map(|(verdict, _)| verdict.clone()).collect(),
+            );
+        }
         // A database with very many files must not keep a processor busy.
         pause.max(FASTEST_PACE).max(3 * self.took)
     }
@@ -93,41 +119,29 @@ impl SizeWatch {
         });
     }
 
-    fn cycle(&mut self, watched: &Watched, round: &WatchRound, size: u64, quota: Option<u64>) {
-        let config = &watched.board.config;
-        let before = self.verdict.as_ref().filter(|(verdict, _)| Some(verdict.share) == quota);
+    fn judge(
+        &self,
+        watched: &Watched,
+        round: &WatchRound,
+        resource: Resource,
+        (used, share): (u64, u64),
+        before: &Option<(Verdict, Instant)>,
+    ) -> Option<(Verdict, Instant)> {
+        let (before, retry_s) =
+            (before.as_ref().filter(|(verdict, _)| verdict.share == share), watched.board.config.cycle_s);
         let is_serving = before.is_some_and(|(verdict, since)| {
-            verdict.level == Level::Hard && since.elapsed().as_secs() < config.cycle_s
+            verdict.level == Level::Hard && since.elapsed().as_secs() < retry_s
         });
-        let expected = size + self.bytes_per_ms * LEAD_MS;
-        let level =
-            quota.and_then(|quota| of_quota(expected, quota, before.map(|(verdict, _)| verdict.level)));
-        let level = if is_serving { Some(Level::Hard) } else { level };
-        let going_on = before.filter(|(verdict, _)| Some(verdict.level) == level);
-        let now = level.zip(quota).map(|(level, share)| {
-            let (since_ms, since) =
-                going_on.map_or_else(|| (unix_ms(), Instant::now()), |(verdict, at)| (verdict.since_ms, *at));
-            let (database, node, resource) =
-                (round.tenant.name.clone(), String::new(), Resource::DatabaseSize);
-            let mode = resource.mode(level);
-            (
-                Verdict {
-                    database,
-                    node,
-                    resource,
-                    level,
-                    mode,
-                    used: size,
-                    share,
-                    since_ms,
-                    retry_s: config.cycle_s,
-                },
-                since,
-            )
-        });
-        if now != self.verdict {
-            watched.board.post_quota(round.tenant.database, now.as_ref().map(|(verdict, _)| verdict.clone()));
-            self.verdict = now;
-        }
+        let expected = used + self.bytes_per_ms * LEAD_MS;
+        let level = if is_serving {
+            Level::Hard
+        } else {
+            of_quota(expected, share, before.map(|(verdict, _)| verdict.level))?
+        };
+        let going_on = before.filter(|(verdict, _)| verdict.level == level);
+        let (since_ms, since) =
+            going_on.map_or_else(|| (unix_ms(), Instant::now()), |(verdict, at)| (verdict.since_ms, *at));
+        let (database, node, mode) = (round.tenant.name.clone(), String::new(), resource.mode(level));
+        Some((Verdict { database, node, resource, level, mode, used, share, since_ms, retry_s }, since))
     }
 }

@@ -107,6 +107,10 @@ impl PartitionMap {
             Command::Access(command) => self.apply_access(command),
             Command::Tenant(command) => self.apply_tenant(command),
             Command::Backup(command) => self.apply_backup(command),
+            Command::RecordUsage(batch) => {
+                self.usage.record(batch);
+                Ok(CommandResult::Done)
+            }
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);

@@ -2,6 +2,7 @@
 
 use crate::facts::FactKey;
 use crate::objective::{FACT_PREFIX, TIER, built_in};
+use crate::settings::BUDGET_STORAGE;
 use crate::{Database, Facts, NodeId, Objective, PartitionMap, Phase, ServerId, Term, Unit};
 use std::collections::BTreeMap;
 
@@ -47,6 +48,17 @@ impl PartitionMap {
             .get(&server)
             .map(|own| self.layered(Objective::default(), own))
             .unwrap_or_default()
+    }
+
+    /// What the server's databases may use together.
+    pub fn budget(&self, server: ServerId) -> Objective {
+        let Some(stored) = self.objectives.servers.get(&server) else { return Objective::default() };
+        let value = |term: Term| {
+            let default = || (term == Term::TempFiles).then(|| stored.get(BUDGET_STORAGE.name)).flatten();
+            Some((term, stored.get(term.budget_setting()?.name).or_else(default)?.parse().ok()?))
+        };
+        let values = Term::ALL.into_iter().filter_map(value);
+        values.fold(Objective::default(), |budget, (term, value)| budget.with(term, value))
     }
 
     /// The objective in force.

@@ -54,6 +54,7 @@ pub enum SettingGroup {
     Access,
     Postgres,
     Limits,
+    Budget,
     Replication,
     Backups,
     Placement,

@@ -83,10 +83,10 @@ settings! {
     CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits;
     /// Memory for each replica. It sizes PostgreSQL's caches, and is reserved on the replica's node.
     MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits, needs Parameters;
-    /// Private memory of one backend.
+    /// Memory of one session, with its parallel queries.
     SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
     // PostgreSQL counts them in a signed 32-bit number of kB.
-    /// Temporary files of one backend.
+    /// Temporary files of one session, with its parallel workers.
     TEMP_FILES "temp_files": Quantity(Bytes, MB, (1 << 41) - MB) = "unlimited", LIMIT, Limits;
     /// The size at which the database becomes read-only.
     STORAGE "storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
@@ -106,6 +106,19 @@ settings! {
     TRANSACTION_LOG "transaction_log": Quantity(Bytes, MB, 1 << 50) = "unlimited", LIMIT, Limits;
     /// A session's rows in `pg_locks`.
     TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits;
+
+    /// CPUs that the sessions of all its databases use at most, on each node.
+    BUDGET_CPU_MAX "budget_cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;
+    /// Memory of the sessions of all its databases, on each node.
+    BUDGET_MEMORY "budget_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    /// Their temporary files, on each node. Without it, budget_storage is the limit.
+    BUDGET_TEMP_FILES "budget_temp_files": Quantity(Bytes, MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    /// Client connections to all its databases.
+    BUDGET_SESSIONS "budget_sessions": Quantity(Count, 1, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;
+    /// The total size at which all its databases become read-only.
+    BUDGET_STORAGE "budget_storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    /// WAL that all its databases write.
+    BUDGET_LOG_RATE "budget_log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", SERVER, Budget, needs Budgets;
 
     /// Whether a lost primary is replaced. While suspended, the database waits for its primary to return.
     FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication, needs FailoverSettings;

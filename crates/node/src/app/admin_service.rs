@@ -55,6 +55,7 @@ pub struct ServingParts {
     pub reconnect: Reconnecter,
     pub sessions: SessionControl,
     pub backups: Backups,
+    pub usage: Arc<quorate_governor::UsageMeter>,
 }
 
 /// Replaces a database's server connections on all nodes, and returns the nodes that did not answer.
@@ -114,6 +115,10 @@ impl AdminContext for AdminService {
 
     async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport> {
         exchange::ask(&self.peers, &self.map(), with_databases, REPORTS_DEADLINE).await
+    }
+
+    async fn record_usage(&self) -> Vec<NodeId> {
+        exchange::record_usage(&self.peers, &self.map(), 2 * REPORTS_DEADLINE).await
     }
 
     async fn reachability(&self) -> Reachability {

@@ -290,7 +290,7 @@ impl App {
             gates: gates.clone(),
             condition: plan.condition,
         };
-        governor::start(governed, &stop);
+        let usage = governor::start(governed, &stop);
         if is_new {
             facts::require_tls_of_new_cluster(map, &stop).await;
         }
@@ -325,6 +325,7 @@ impl App {
         for (name, runtime) in proxy.runtimes() {
             plan.watchdog.watch(name, runtime.clone());
         }
+        usage.count_clients(proxy.session_control());
         tenancy::start(&self.operator, gates.clone(), proxy.session_control(), plan.disks, &stop);
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
@@ -333,6 +334,7 @@ impl App {
             pools,
             reconnect,
             sessions: proxy.session_control(),
+            usage,
             backups,
         });
         Ok(proxy)

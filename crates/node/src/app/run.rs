@@ -33,6 +33,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// For the usage that a stopping node has measured last. The majority may be gone.
+const USAGE_DEADLINE: Duration = Duration::from_millis(500);
+
 /// Admin logins wait this long for a starting node, so that a script that starts one finds it serving.
 const ADMIN_DELAY: Duration = Duration::from_secs(2);
 
@@ -153,7 +156,14 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         leave.run_until_cancelled(health::follow(operator.as_ref(), &readiness)).await;
         tracing::info!(node = config.name, "stopping");
         readiness.send_replace(Readiness::Stopping);
-        hand_over(&operator, Duration::from_secs(config.timings.handover_s), &stop).await;
+        let record_usage = async {
+            let parts = operator.serving.get()?;
+            tokio::time::timeout(USAGE_DEADLINE, parts.usage.record()).await.ok()
+        };
+        tokio::join!(
+            hand_over(&operator, Duration::from_secs(config.timings.handover_s), &stop),
+            record_usage
+        );
     }
     stop.cancel();
     app.finish().await;

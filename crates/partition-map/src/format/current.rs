@@ -73,7 +73,7 @@ macro_rules! sections {
 sections! {
     state: recent, last_applied, membership;
     map: nodes, servers, databases, operations, events, cluster_settings, node_facts, database_facts, roster,
-        objectives, fleet, availability, access, tenants, backups;
+        objectives, fleet, availability, access, tenants, backups, usage;
 }
 
 #[cfg(test)]
@@ -99,6 +99,14 @@ mod tests {
         assert_eq!(register(state, 1, "0.9.0"), 9);
         Arc::make_mut(&mut state.map).apply(quorate_model::upgrade::end_hold()).unwrap();
         assert_eq!(register(state, 1, "0.9.0"), FORMAT);
+    }
+
+    #[test]
+    fn usage_is_kept_when_a_node_of_the_previous_release_registers() {
+        let state = &mut MapState::default();
+        let batch = quorate_model::usage::UsageBatch { sequence: 1, ..Default::default() };
+        Arc::make_mut(&mut state.map).apply(Command::RecordUsage(batch)).unwrap();
+        assert_eq!(register(state, 1, "0.8.0"), FORMAT);
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub(crate) fn encode(
         access,
         tenants,
         backups,
+        usage: _,
     } = map.as_ref();
     let parts = (
         (nodes, servers, databases, operations, events, last_id, last_event),

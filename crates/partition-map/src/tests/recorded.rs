@@ -61,12 +61,12 @@ macro_rules! conversions {
     ($($first:ident),*; $($later:ident),*) => {
         fn state_of(Snapshot { state, $($later),* }: Snapshot) -> MapState {
             let FirstState { map: FirstMap { $($first),* }, recent, last_applied, membership } = state;
-            MapState { map: Arc::new(PartitionMap { $($first,)* $($later),* }), recent, last_applied, membership }
+            MapState { map: Arc::new(PartitionMap { $($first,)* $($later,)* ..Default::default() }), recent, last_applied, membership }
         }
 
         fn decoded(bytes: &[u8]) -> Option<Snapshot> {
             let MapState { map, recent, last_applied, membership } = MapState::decode(bytes).ok()?;
-            let PartitionMap { $($first,)* $($later),* } = Arc::unwrap_or_clone(map);
+            let PartitionMap { $($first,)* $($later,)* .. } = Arc::unwrap_or_clone(map);
             let state = FirstState { map: FirstMap { $($first),* }, recent, last_applied, membership };
             Some(Snapshot { state, $($later),* })
         }
@@ -111,7 +111,8 @@ fn recorded_snapshots() {
         .postcard::<Availability>("availability")
         .postcard::<AccessState>("access")
         .postcard::<TenantState>("tenants")
-        .postcard::<BackupState>("backups");
+        .postcard::<BackupState>("backups")
+        .postcard::<quorate_model::usage::UsageHistory>("usage");
     for format in legacy::FIRST..legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }

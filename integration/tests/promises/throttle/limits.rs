@@ -43,7 +43,8 @@ pub async fn memory_and_files(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     tenant.set("session_memory = '32MB', temp_files = '2MB'").await?;
     for port in &tenant.ports {
         let session = port.session().await?;
-        expect_sqlstate(session.value(GREEDY).await, "53200", "a new session's first statement")?;
+        Refusal::expect(session.value(GREEDY).await, "53200", "session-memory")
+            .context("a first statement")?;
         session.run("SELECT 1").await?;
     }
     for (sql, sqlstate) in [(GREEDY, "53200"), (SPILLS, "53400")] {
@@ -189,21 +190,15 @@ pub async fn transactions(tenant: &Tenant<'_>) -> anyhow::Result<()> {
 }
 
 pub async fn processors(tenant: &Tenant<'_>) -> anyhow::Result<()> {
-    let shares = tenant.admin.rows("SHOW NODES").await?[0].text("shares")?;
-    if !shares.starts_with("cgroup v") {
-        ensure!(shares.starts_with("none: "), "{shares}");
-        eprintln!("no CPU groups here ({shares})");
+    if !tenant.has_cgroups().await? {
         return Ok(());
     }
     tenant.set("cpu = 0.1, cpu_max = 0.2").await?;
     let session = tenant.ports[1].session().await?;
     let backend = session.value("SELECT pg_backend_pid()").await?.context("no pid")?;
     let view = tenant.admin.database(DEMO_DATABASE).await?;
-    let places = view
-        .replicas
-        .iter()
-        .map(|row| (row.pid.unwrap_or(0).to_string(), format!("/{}-system", row.replica)));
-    for (pid, group) in places.chain([(backend.clone(), format!("/{}-sessions", view.primary()?.replica))]) {
+    let places = view.replicas.iter().map(|row| (row.pid.unwrap_or(0).to_string(), "-system".to_owned()));
+    for (pid, group) in places.chain([(backend.clone(), format!("-sessions/{}", view.primary()?.replica))]) {
         let is_there = || {
             std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&group))
         };

@@ -86,6 +86,28 @@ pub fn rewrite(text: &[u8], context: &RewriteContext<'_>) -> ServerRewrite {
     ServerRewrite { text, ..rewriter.found }
 }
 
+/// Whether the text is exactly what [`rewrite`] makes of one `DROP DATABASE`. Such a block writes nothing.
+pub fn is_rewritten_drop(text: &[u8]) -> bool {
+    let same = || {
+        let text =
+            str::from_utf8(text).ok()?.trim_matches(|c: char| c.is_ascii_whitespace() || "\0;".contains(c));
+        let tag = text.strip_prefix("DO ")?.split_once("b$")?.0;
+        let order = text.split(&format!("{tag}a$")).nth(1)?.strip_suffix(' ')?;
+        let mark =
+            text.split_once(&format!("RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}"))?.1.split('\'').next()?;
+        let context = RewriteContext {
+            database: "",
+            user: "",
+            lends_roles: false,
+            mark: mark.parse().ok()?,
+            node_without: &|_| None,
+        };
+        let is_drop = matches!(DatabaseStatement::parse(order), Ok(DatabaseStatement::Drop { .. }));
+        Some(is_drop && rewrite(order.as_bytes(), &context).text? == text.as_bytes())
+    };
+    same().unwrap_or(false)
+}
+
 struct Rewriter<'a> {
     context: &'a RewriteContext<'a>,
     /// Begins dollar quotes that the text does not hold.

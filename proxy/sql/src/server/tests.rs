@@ -161,3 +161,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_database_can_be_dropped_at_a_quota_but_no_other_block_passes_for_that() {
+    use crate::access::{Access, DataAccess};
+    let context =
+        RewriteContext { database: "a", user: "u", lends_roles: true, mark: 7, node_without: &|_| None };
+    let rewritten = |text: &str| {
+        String::from_utf8_lossy(&rewrite(text.as_bytes(), &context).text.unwrap_or_default()).into_owned()
+    };
+    let drop = rewritten("DROP DATABASE IF EXISTS b WITH (FORCE);");
+    assert_eq!(Access::of(format!("{drop}\0").as_bytes()).data, DataAccess::Frees);
+    for other in
+        [rewritten("CREATE DATABASE b"), drop.replace("COMMIT;", "COMMIT; INSERT INTO t VALUES (1);")]
+    {
+        assert_eq!(Access::of(other.as_bytes()).data, DataAccess::Procedure, "{other}");
+    }
+}

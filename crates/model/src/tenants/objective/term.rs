@@ -60,6 +60,20 @@ impl Term {
         &ROWS[self as usize]
     }
 
+    /// The setting that limits its sum over a server's databases.
+    pub fn budget_setting(self) -> Option<&'static Setting> {
+        use crate::settings::*;
+        Some(match self {
+            Term::CpuMax => &BUDGET_CPU_MAX,
+            Term::Memory => &BUDGET_MEMORY,
+            Term::TempFiles => &BUDGET_TEMP_FILES,
+            Term::Sessions => &BUDGET_SESSIONS,
+            Term::Storage => &BUDGET_STORAGE,
+            Term::LogRate => &BUDGET_LOG_RATE,
+            _ => return None,
+        })
+    }
+
     pub const fn name(self) -> &'static str {
         self.setting().name
     }

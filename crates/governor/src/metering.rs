@@ -1,0 +1,135 @@
+//! Adds up what each server uses on this node, and records it in the map for `SHOW USAGE`.
+
+use super::board::Board;
+use quorate_clock::unix_ms;
+use quorate_model::usage::{Day, ServerUsage, UsageBatch, UsageCounter};
+use quorate_model::{Command, DatabaseId, Feature, ReplicaId, ServerId};
+use quorate_partition_map::MapHandle;
+use quorate_proxy::SessionControl;
+use quorate_throttle::Resource;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// A node that crashes loses what it has measured in this time.
+const RECORD_EVERY: Duration = Duration::from_secs(60);
+
+/// Records a node's part of the daily usage.
+pub struct UsageMeter {
+    board: Arc<Board>,
+    map: MapHandle,
+    sessions: OnceLock<SessionControl>,
+    samples: parking_lot::Mutex<UsageSamples>,
+    /// A batch whose outcome is unknown is sent again as it is.
+    unconfirmed: tokio::sync::Mutex<Option<UsageBatch>>,
+}
+
+#[derive(Default)]
+struct UsageSamples {
+    at: Option<Instant>,
+    /// The last values of the counters that only grow. Those of clients belong to no replica.
+    totals: BTreeMap<(DatabaseId, Option<ReplicaId>, UsageCounter), u64>,
+    pending: BTreeMap<(Day, ServerId), ServerUsage>,
+}
+
+impl UsageMeter {
+    pub(super) fn new(board: Arc<Board>, map: MapHandle) -> UsageMeter {
+        let (sessions, samples, unconfirmed) = Default::default();
+        UsageMeter { board, map, sessions, samples, unconfirmed }
+    }
+
+    /// The proxy starts after the governor.
+    pub fn count_clients(&self, sessions: SessionControl) {
+        let _ = self.sessions.set(sessions);
+    }
+
+    pub(super) async fn run(&self) {
+        let sample = async {
+            loop {
+                sleep(SAMPLE_EVERY).await;
+                self.sample();
+            }
+        };
+        let record = async {
+            loop {
+                sleep(RECORD_EVERY).await;
+                self.record().await;
+            }
+        };
+        tokio::join!(sample, record);
+    }
+
+    fn sample(&self) {
+        use UsageCounter::*;
+        let (map, day, mut samples) = (self.map.last_known(), Day::of(unix_ms()), self.samples.lock());
+        let now = Instant::now();
+        let elapsed_ms = samples.at.replace(now).map_or(0, |at| (now - at).as_millis() as u64);
+        let mut totals = Vec::new();
+        // A replica's counters outlast its time as the primary.
+        let mut amounts = self.board.of_primaries(|tenant, usage| {
+            let counters = [(CpuMs, usage.cpu_ms), (WalBytes, usage.wal_bytes)];
+            totals.extend(
+                counters.map(|(counter, total)| ((tenant.database, Some(tenant.replica), counter), total)),
+            );
+            Some((
+                tenant.database,
+                StorageKbSeconds,
+                (usage.shown(Resource::DatabaseSize) >> 10) * elapsed_ms / 1_000,
+            ))
+        });
+        let sessions = self.board.gates.sessions.counts().into_iter();
+        amounts.extend(sessions.map(|(database, count)| (database, SessionMs, count * elapsed_ms)));
+        for (database, traffic) in self.sessions.get().map(SessionControl::traffic_here).unwrap_or_default() {
+            let counters = [
+                (Transactions, traffic.transactions),
+                (BytesReceived, traffic.bytes_from_clients),
+                (BytesSent, traffic.bytes_from_servers),
+            ];
+            totals.extend(counters.map(|(counter, total)| ((database, None, counter), total)));
+        }
+        for (key @ (database, _, counter), total) in totals {
+            let before = samples.totals.insert(key, total).filter(|before| *before <= total);
+            amounts.push((database, counter, total - before.unwrap_or(0)));
+        }
+        samples.totals.retain(|(database, replica, _), _| {
+            map.databases
+                .get(database)
+                .is_some_and(|of| replica.is_none_or(|replica| of.replicas.contains_key(&replica)))
+        });
+        for (database, counter, amount) in amounts.into_iter().filter(|(.., amount)| *amount > 0) {
+            let Some(server) = map.databases.get(&database).and_then(|of| map.servers.get(&of.server)) else {
+                continue;
+            };
+            samples
+                .pending
+                .entry((day, server.id))
+                .or_insert_with(|| ServerUsage::new(&server.name))
+                .add(counter, amount);
+        }
+    }
+
+    /// Returns whether the map has all that this node has measured.
+    pub async fn record(&self) -> bool {
+        let mut unconfirmed = self.unconfirmed.lock().await;
+        if !self.map.last_known().supports(Feature::Budgets) || !self.confirm(&mut unconfirmed).await {
+            return false;
+        }
+        self.sample();
+        let (node, usage) = (self.board.node, std::mem::take(&mut self.samples.lock().pending));
+        // By the clock too, because this node's map may lag behind its own last batch.
+        let sequence = (self.map.last_known().usage.sequence(node) + 1).max(unix_ms());
+        *unconfirmed = (!usage.is_empty()).then_some(UsageBatch { node, sequence, usage });
+        self.confirm(&mut unconfirmed).await
+    }
+
+    async fn confirm(&self, unconfirmed: &mut Option<UsageBatch>) -> bool {
+        if let Some(batch) = unconfirmed.clone()
+            && self.map.propose(Command::RecordUsage(batch)).await.is_ok()
+        {
+            *unconfirmed = None;
+        }
+        unconfirmed.is_none()
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds the tenant's backends and parallel workers among a postmaster's children. It asks only the kernel.
+
+use super::{PACE, WatchRound, Watched};
+use crate::machine;
+use quorate_reconfig_agent::instance::PostmasterState;
+use quorate_throttle::process::{self, ProcessRole};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A worker runs outside its tenant's limits until it is found: soon if there have just been others.
+const WORKER_PACE: Duration = Duration::from_millis(10);
+const WORKERS_EXPECTED_FOR: Duration = Duration::from_secs(5);
+const MEMORY_PACE: Duration = Duration::from_millis(50);
+const BUSY_PACE: Duration = Duration::from_millis(100);
+/// Looking takes no more than this part of a CPU.
+const COST_DIVISOR: u32 = 50;
+/// A parallel hash table doubles within milliseconds. When the machine's shared memory grows by this, sessions are measured.
+const NOTABLE_GROWTH: u64 = 4 << 20;
+
+#[derive(Default)]
+struct ChildWatch {
+    roles: BTreeMap<u32, ProcessRole>,
+    saw_worker: Option<Instant>,
+    /// The most since sessions were last measured.
+    free_shared_memory: u64,
+    took: Duration,
+}
+
+pub async fn run(watched: &Watched) {
+    let (mut watch, mut process) = (ChildWatch::default(), watched.instance.process());
+    while let Some(round) = watched.round() {
+        let postmaster = match *process.borrow_and_update() {
+            PostmasterState::Running { pid } | PostmasterState::Hung { pid } => Some(pid),
+            _ => None,
+        };
+        let pause = watch.step(watched, &round, postmaster);
+        let least = WORKER_PACE.max(COST_DIVISOR * watch.took).min(PACE);
+        sleep(least).await;
+        tokio::select! {
+            () = sleep(pause.saturating_sub(least)) => {}
+            () = round.gate.backend_added.notified() => {}
+            Ok(()) = process.changed() => {}
+        }
+    }
+}
+
+impl ChildWatch {
+    /// Returns the pause until the next step.
+    fn step(&mut self, watched: &Watched, round: &WatchRound, postmaster: Option<u32>) -> Duration {
+        let (began, gate) = (std::time::Instant::now(), &round.gate);
+        let mut sessions = gate.backends();
+        let children = postmaster.filter(|_| !sessions.is_empty()).map(process::children).unwrap_or_default();
+        // The kernel's list may skip a child while another one ends.
+        let has_ended = |pid: u32| {
+            !children.contains(&pid)
+                && process::times(pid).is_none_or(|times| Some(times.parent) != postmaster)
+        };
+        sessions.extract_if(.., |pid| has_ended(*pid)).for_each(|pid| gate.forget_backend(pid));
+        let mut backends = BTreeMap::from_iter(sessions.iter().map(|pid| (*pid, *pid)));
+        let known = std::mem::take(&mut self.roles);
+        for pid in children.into_iter().filter(|pid| !sessions.contains(pid)) {
+            let Some(role) = known.get(&pid).copied().or_else(|| process::role(pid)) else { continue };
+            self.roles.insert(pid, role);
+            if let ProcessRole::ParallelWorker(leader) = role
+                && sessions.contains(&leader)
+            {
+                if !known.contains_key(&pid) {
+                    gate.limit_process(pid);
+                }
+                backends.insert(pid, leader);
+                self.saw_worker = Some(Instant::now());
+            }
+        }
+        // The least of recent times, because one that was preempted says nothing.
+        self.took = began.elapsed().min(self.took + self.took / 8 + Duration::from_micros(10));
+        let has_had_workers = self.saw_worker.is_some_and(|at| at.elapsed() < WORKERS_EXPECTED_FOR);
+        let (has_changed, is_busy) = {
+            let usage = watched.usage.lock();
+            (
+                (usage.postmaster, &usage.backends, usage.has_had_workers)
+                    != (postmaster, &backends, has_had_workers),
+                !usage.busy.is_empty(),
+            )
+        };
+        if has_changed {
+            watched.report(|usage| {
+                (usage.postmaster, usage.backends, usage.has_had_workers) =
+                    (postmaster, backends, has_had_workers)
+            });
+        }
+        let limits_memory = !sessions.is_empty() && gate.allowance.memory_limit().is_some();
+        if limits_memory && let Some((free, _)) = machine::shared_memory() {
+            self.free_shared_memory = self.free_shared_memory.max(free);
+            if self.free_shared_memory - free >= NOTABLE_GROWTH && gate.requests().0 > 0 {
+                self.free_shared_memory = free;
+                watched.has_grown.notify_one();
+            }
+        }
+        match () {
+            () if !round.attention.is_shared && !limits_memory => PACE,
+            () if has_had_workers => WORKER_PACE,
+            () if limits_memory => MEMORY_PACE,
+            () if is_busy => BUSY_PACE,
+            () => PACE,
+        }
+    }
+}
