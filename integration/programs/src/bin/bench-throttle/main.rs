@@ -1,5 +1,6 @@
-//! One noisy tenant and three quiet ones: with objectives, without throttling, and behind PgBouncer on one PostgreSQL.
+//! One noisy tenant and three quiet ones: with tiers, with no settings, without throttling, and behind PgBouncer on one PostgreSQL.
 
+mod budgets;
 mod noise;
 mod promises;
 mod quiet;
@@ -30,7 +31,7 @@ struct Args {
     sides: Vec<Side>,
     #[arg(long = "noise")]
     noises: Vec<NoiseKind>,
-    /// Seconds over which shares are measured; 0 skips shares and quotas.
+    /// Seconds over which promised shares are measured; 0 skips shares, quotas and budgets.
     #[arg(long, default_value_t = 60)]
     share_seconds: u64,
     /// The objective of every tenant.
@@ -52,13 +53,17 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let began = Instant::now();
     let sides = if args.sides.is_empty() { Side::ALL.to_vec() } else { args.sides.clone() };
     let noises = if args.noises.is_empty() { NoiseKind::ALL.to_vec() } else { args.noises.clone() };
-    let (mut rows, mut promises) = (Vec::new(), String::new());
+    let (mut rows, mut promises, mut fairness) = (Vec::new(), String::new(), String::new());
     for side in sides {
         for on_small_disks in [false, true] {
             let noises: Vec<NoiseKind> = noises
                 .iter()
                 .copied()
                 .filter(|kind| (*kind == NoiseKind::FullDisk) == on_small_disks)
+                // The disk is guarded alike with any settings.
+                .filter(|_| {
+                    !on_small_disks || matches!(side, Side::Objectives | Side::Unthrottled | Side::Pgbouncer)
+                })
                 .collect();
             if noises.is_empty() {
                 continue;
@@ -71,13 +76,16 @@ async fn run(args: Args) -> anyhow::Result<()> {
                 continue;
             };
             rows.extend(measure(&args, side, &setup, &noises).await?);
-            if let Some(cluster) = setup
-                .cluster()
-                .filter(|_| side == Side::Objectives && !on_small_disks && args.share_seconds > 0)
-            {
-                promises =
-                    promises::measure(cluster, &setup.tenants, Duration::from_secs(args.share_seconds))
-                        .await?;
+            if let Some(cluster) = setup.cluster().filter(|_| !on_small_disks && args.share_seconds > 0) {
+                let time = Duration::from_secs(args.share_seconds);
+                setup.settle().await?;
+                match side {
+                    Side::Objectives => promises += &promises::measure(cluster, &setup.tenants, time).await?,
+                    _ => fairness += &budgets::fairness(side, cluster, &setup, time / 3).await?,
+                }
+                if side == Side::TenDatabases {
+                    promises += &budgets::measure(cluster, &setup, time / 3).await?;
+                }
             }
             setup.stop().await?;
         }
@@ -87,6 +95,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
     report += &"|---".repeat(9);
     rows.iter().try_for_each(|(_, row)| write!(report, "|\n{row}"))?;
     write!(report, "|\n\n{promises}")?;
+    if !fairness.is_empty() {
+        write!(report, "\n{}{fairness}", budgets::FAIRNESS_HEADER)?;
+    }
     println!("{report}");
     if let Some(path) = &args.document {
         let pgbouncer = document::output_of(
@@ -105,7 +116,7 @@ async fn measure(
     noises: &[NoiseKind],
 ) -> anyhow::Result<Vec<(NoiseKind, String)>> {
     let time = Duration::from_secs(args.seconds);
-    let [noisy, quiet @ ..] = &setup.tenants;
+    let [_, quiet @ ..] = &setup.tenants;
     setup.settle().await?;
     let sessions = quiet::connect(quiet).await?;
     let (mut baselines, mut runs) = (Vec::new(), Vec::new());
@@ -120,7 +131,7 @@ async fn measure(
         setup.settle().await?;
         let sessions = quiet::connect(quiet).await?;
         let (before, _fillers) = (setup.postmasters().await?, setup.fill_disks()?);
-        let noise = Noise::start(*kind, noisy, args.clients)?;
+        let noise = Noise::start(*kind, &setup.noisy, args.clients)?;
         tokio::time::sleep(WARM_UP).await;
         let beside = quiet::measure(&sessions, time).await;
         let work = noise.stop()?;

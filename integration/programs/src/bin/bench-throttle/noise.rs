@@ -60,15 +60,16 @@ pub struct Noise {
 }
 
 impl Noise {
-    pub fn start(kind: NoiseKind, tenant: &Endpoint, clients: usize) -> anyhow::Result<Noise> {
-        let ((stop, stopped), tenant) = (oneshot::channel(), tenant.clone());
+    /// The clients are spread over the databases.
+    pub fn start(kind: NoiseKind, databases: &[Endpoint], clients: usize) -> anyhow::Result<Noise> {
+        let ((stop, stopped), databases) = (oneshot::channel(), databases.to_vec());
         let thread = std::thread::Builder::new().spawn(move || {
             // Real clients have machines of their own, and these must not delay the quiet ones' clients.
             rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10)?;
             tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?
-                .block_on(run(kind, &tenant, clients, stopped))
+                .block_on(run(kind, &databases, clients, stopped))
         })?;
         Ok(Noise { stop, thread })
     }
@@ -82,13 +83,13 @@ impl Noise {
 
 async fn run(
     kind: NoiseKind,
-    tenant: &Endpoint,
+    databases: &[Endpoint],
     clients: usize,
     stopped: oneshot::Receiver<()>,
 ) -> anyhow::Result<Work> {
     let (done, failed, undecoded) = (Cell::new(0u32), Cell::new(0u32), RefCell::new(None));
-    let client = async |_| {
-        let mut kept = None;
+    let client = async |at: usize| {
+        let (tenant, mut kept) = (&databases[at % databases.len()], None);
         loop {
             let attempt = async {
                 let session = match kept.take() {

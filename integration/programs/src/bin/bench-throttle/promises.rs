@@ -2,8 +2,8 @@
 
 use crate::noise::{Noise, NoiseKind};
 use anyhow::Context;
-use quorate_integration::throttling::Refusal;
-use quorate_integration::{Cluster, Endpoint, process, wait};
+use quorate_integration::throttling::{Refusal, cpu_seconds};
+use quorate_integration::{Cluster, Endpoint, wait};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,8 @@ pub async fn measure(cluster: &Cluster, tenants: &[Endpoint; 4], time: Duration)
     Ok(format!("{}\n{}", shares(cluster, &tenants[1..], time).await?, quotas(cluster, &tenants[0]).await?))
 }
 
-/// The nanoseconds that the processes of a database's primary have run.
 async fn ran(cluster: &Cluster, name: &str) -> anyhow::Result<f64> {
-    let view = cluster.admin().await?.database(&format!("{name}.{name}")).await?;
-    let of = |pid: u32| {
-        std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?.split(' ').next()?.parse::<f64>().ok()
-    };
-    Ok(process::of_instance(view.primary()?.data_directory.as_ref())
-        .iter()
-        .filter_map(|process| of(process.pid))
-        .sum())
+    cpu_seconds(cluster, &[format!("{name}.{name}")]).await
 }
 
 async fn shares(cluster: &Cluster, tenants: &[Endpoint], time: Duration) -> anyhow::Result<String> {
@@ -37,7 +29,7 @@ async fn shares(cluster: &Cluster, tenants: &[Endpoint], time: Duration) -> anyh
     let noises = tenants
         .iter()
         .zip([32, 16, 8])
-        .map(|(tenant, clients)| Noise::start(NoiseKind::Cpu, tenant, clients));
+        .map(|(tenant, clients)| Noise::start(NoiseKind::Cpu, std::slice::from_ref(tenant), clients));
     let noises = noises.collect::<anyhow::Result<Vec<_>>>()?;
     eprintln!("shares, for {time:?}");
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -48,7 +40,7 @@ async fn shares(cluster: &Cluster, tenants: &[Endpoint], time: Duration) -> anyh
         .await?
         .iter()
         .zip(before)
-        .map(|(now, before)| (now - before) / began.elapsed().as_nanos() as f64)
+        .map(|(now, before)| (now - before) / began.elapsed().as_secs_f64())
         .collect();
     noises.into_iter().try_for_each(|noise| noise.stop().map(drop))?;
     let scale = used.iter().sum::<f64>() / SHARES.iter().map(|(_, cpu)| cpu).sum::<f64>();

@@ -1,4 +1,4 @@
-//! The three setups. Each commits on a primary and one of two standbys.
+//! The setups. Each commits on a primary and one of two standbys.
 
 use crate::unit::ServiceGroup;
 use crate::{noise, quiet};
@@ -7,7 +7,7 @@ use quorate_integration::disks::{DiskFiller, LoopDisks};
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::process::{self, OsProcess};
-use quorate_integration::throttling::{create_tenant, move_primary};
+use quorate_integration::throttling::{add_database, create_tenant, move_primary};
 use quorate_integration::{
     Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, cluster_settings, ports, service, wait,
 };
@@ -26,16 +26,29 @@ const LIMIT: Duration = Duration::from_secs(180);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Side {
     Objectives,
+    NoSettings,
+    TenDatabases,
+    NoCgroups,
     Unthrottled,
     Pgbouncer,
 }
 
 impl Side {
-    pub const ALL: [Side; 3] = [Side::Objectives, Side::Unthrottled, Side::Pgbouncer];
+    pub const ALL: [Side; 6] = [
+        Side::Objectives,
+        Side::NoSettings,
+        Side::TenDatabases,
+        Side::NoCgroups,
+        Side::Unthrottled,
+        Side::Pgbouncer,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
-            Side::Objectives => "Quorate",
+            Side::Objectives => "Quorate, with tiers",
+            Side::NoSettings => "Quorate, no settings",
+            Side::TenDatabases => "Quorate, one tenant with ten databases",
+            Side::NoCgroups => "Quorate, no settings and no cgroups",
             Side::Unthrottled => "Quorate, no throttling",
             Side::Pgbouncer => "PgBouncer",
         }
@@ -50,6 +63,8 @@ enum Servers {
 
 pub struct Setup {
     pub tenants: [Endpoint; 4],
+    /// All databases of the first tenant.
+    pub noisy: Vec<Endpoint>,
     servers: Servers,
     small_disks: Vec<(PathBuf, u64)>,
     _unit: ServiceGroup,
@@ -59,19 +74,20 @@ impl Setup {
     /// `None` if small disks cannot be mounted.
     pub async fn start(side: Side, on_small_disks: bool, objective: &str) -> anyhow::Result<Option<Setup>> {
         let unit = ServiceGroup::enter();
-        let (servers, tenants, small_disks) = match side {
+        let (servers, mut tenants, small_disks) = match side {
             Side::Pgbouncer => plain(on_small_disks).await?,
-            _ => quorate(Some(objective).filter(|_| side == Side::Objectives), on_small_disks).await?,
+            _ => quorate(side, objective, on_small_disks).await?,
         };
         unit.leave()?;
         for (at, tenant) in tenants.iter().enumerate() {
             let session =
                 wait::until("a tenant's database", LIMIT, async || Ok(tenant.session().await)).await?;
-            session.run(if at == 0 { noise::SCHEMA } else { quiet::SCHEMA }).await?;
+            session.run(if (1..TENANTS.len()).contains(&at) { quiet::SCHEMA } else { noise::SCHEMA }).await?;
         }
+        let noisy = [vec![tenants[0].clone()], tenants.split_off(TENANTS.len())].concat();
         let tenants = tenants.try_into().map_err(|_| anyhow!("four tenants"))?;
         let is_usable = on_small_disks != small_disks.is_empty();
-        Ok(Some(Setup { tenants, servers, small_disks, _unit: unit }).filter(|_| is_usable))
+        Ok(Some(Setup { tenants, noisy, servers, small_disks, _unit: unit }).filter(|_| is_usable))
     }
 
     pub fn cluster(&self) -> Option<&Cluster> {
@@ -81,23 +97,29 @@ impl Setup {
         }
     }
 
+    pub fn noisy_names(&self) -> Vec<String> {
+        self.noisy.iter().map(|port| format!("{}.{}", TENANTS[0], port.database)).collect()
+    }
+
     /// Undoes what the last noise did: its statements, rows and dirty pages, its throttling, and any failover.
     pub async fn settle(&self) -> anyhow::Result<()> {
         const OTHERS: &str = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity \
             WHERE datname = current_database() AND usename = user AND state = 'active' AND pid <> pg_backend_pid()";
-        wait::until("the noise has ended", LIMIT, async || {
-            let session = self.tenants[0].session().await?;
-            let others = session.value(OTHERS).await?;
-            if others.as_deref() != Some("0") {
-                return Ok(Err(others));
+        for database in &self.noisy {
+            wait::until("the noise has ended", LIMIT, async || {
+                let session = database.session().await?;
+                let others = session.value(OTHERS).await?;
+                if others.as_deref() != Some("0") {
+                    return Ok(Err(others));
+                }
+                session.run("TRUNCATE bulk; INSERT INTO bulk VALUES (0, '')").await.map(Ok)
+            })
+            .await?;
+        }
+        if let Some(cluster) = self.cluster() {
+            for name in self.noisy_names().into_iter().chain(TENANTS.map(|name| format!("{name}.{name}"))) {
+                move_primary(cluster, &name, NODE).await?;
             }
-            session.run("TRUNCATE bulk; INSERT INTO bulk VALUES (0, '')").await.map(Ok)
-        })
-        .await?;
-        for (cluster, name) in
-            self.cluster().into_iter().flat_map(|cluster| TENANTS.map(|name| (cluster, name)))
-        {
-            move_primary(cluster, &format!("{name}.{name}"), NODE).await?;
         }
         rustix::fs::sync();
         Ok(())
@@ -137,7 +159,7 @@ impl Setup {
 
 type Started = (Servers, Vec<Endpoint>, Vec<(PathBuf, u64)>);
 
-async fn quorate(objective: Option<&str>, disks: bool) -> anyhow::Result<Started> {
+async fn quorate(side: Side, objective: &str, disks: bool) -> anyhow::Result<Started> {
     let mut cluster = Cluster::start(ClusterOptions { nodes: 3, disks, ..ClusterOptions::default() }).await?;
     cluster
         .admin()
@@ -146,15 +168,20 @@ async fn quorate(objective: Option<&str>, disks: bool) -> anyhow::Result<Started
         .await?;
     cluster.admin().await?.rows(&format!("ALTER CLUSTER SET max_connections = {MAX_CONNECTIONS}")).await?;
     cluster_settings::wait_for(&cluster, "max_connections", MAX_CONNECTIONS, "applied").await?;
-    if objective.is_none() {
-        cluster.configure(&[("cycle", "false"), ("shares", "false")]).await?;
+    match side {
+        Side::Unthrottled => cluster.configure(&[("cycle", "false"), ("shares", "false")]).await?,
+        Side::NoCgroups => cluster.configure(&[("cgroups", "false")]).await?,
+        _ => {}
     }
     let mut tenants = Vec::new();
     for name in TENANTS {
         tenants.push(create_tenant(&cluster, name, NODE).await.context(name)?);
-        if let Some(objective) = objective {
+        if side == Side::Objectives {
             cluster.admin().await?.rows(&format!("ALTER SERVER {name} SET ({objective})")).await?;
         }
+    }
+    for number in (2..=10).filter(|_| side == Side::TenDatabases) {
+        tenants.push(add_database(&cluster, TENANTS[0], &format!("noisy{number}"), NODE).await?);
     }
     let small = cluster
         .nodes()
