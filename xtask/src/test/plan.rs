@@ -66,6 +66,7 @@ pub fn tests(binaries: &[TestBinary], size: TestSize, seed: u64) -> anyhow::Resu
         TestSize::Full => {
             let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
             clusters.jobs.extend(["pipeline", "isolation", "regress"].map(suite));
+            clusters.jobs.push(Job::step("kernel", script("kernel-test", &[])));
             // Two cluster tests need these programs, and would otherwise wait for their builds.
             let mut drivers =
                 cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
