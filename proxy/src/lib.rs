@@ -51,8 +51,8 @@ pub use config::{DoorRules, ProxyConfig, default_workers};
 pub use control::{SessionControl, SessionListing};
 pub use entry::InMemoryProxy;
 pub use gate::{
-    BackendActivity, BackendInterruption, Commits, DrainResult, Gate, GateConnection, GateView, Gates,
-    InstanceActivity, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
+    BackendActivity, BackendInterruption, Commits, CpuTreatment, DrainResult, Gate, GateConnection, GateView,
+    Gates, InstanceActivity, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
 };
 pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;

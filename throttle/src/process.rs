@@ -74,6 +74,7 @@ pub enum ProcessRole {
     /// With its leader.
     ParallelWorker(u32),
     BaseBackup,
+    Autovacuum,
     Other,
 }
 
@@ -87,11 +88,12 @@ fn role_of(title: &str) -> Option<ProcessRole> {
     let leader = title
         .split_once("parallel worker for PID ")
         .and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
-    let is_backup = title.contains("walsender ") && title.contains(" sending backup");
-    Some(leader.map_or(
-        if is_backup { ProcessRole::BaseBackup } else { ProcessRole::Other },
-        ProcessRole::ParallelWorker,
-    ))
+    Some(match leader {
+        Some(leader) => ProcessRole::ParallelWorker(leader),
+        None if title.contains("autovacuum worker") => ProcessRole::Autovacuum,
+        None if title.contains("walsender ") && title.contains(" sending backup") => ProcessRole::BaseBackup,
+        None => ProcessRole::Other,
+    })
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -32,6 +32,8 @@ struct UsageSamples {
     /// The last values of the counters that only grow. Those of clients belong to no replica.
     totals: BTreeMap<(DatabaseId, Option<ReplicaId>, UsageCounter), u64>,
     pending: BTreeMap<(Day, ServerId), ServerUsage>,
+    /// The last batch did not reach the map. Other nodes may then have the primaries, and count their storage.
+    is_cut_off: bool,
 }
 
 impl UsageMeter {
@@ -66,7 +68,7 @@ impl UsageMeter {
         let (map, day, mut samples) = (self.map.last_known(), Day::of(unix_ms()), self.samples.lock());
         let now = Instant::now();
         let elapsed_ms = samples.at.replace(now).map_or(0, |at| (now - at).as_millis() as u64);
-        let mut totals = Vec::new();
+        let (mut totals, stored_ms) = (Vec::new(), if samples.is_cut_off { 0 } else { elapsed_ms });
         // A replica's counters outlast its time as the primary.
         let mut amounts = self.board.of_primaries(|tenant, usage| {
             let counters = [(CpuMs, usage.cpu_ms), (WalBytes, usage.wal_bytes)];
@@ -76,7 +78,7 @@ impl UsageMeter {
             Some((
                 tenant.database,
                 StorageKbSeconds,
-                (usage.shown(Resource::DatabaseSize) >> 10) * elapsed_ms / 1_000,
+                (usage.shown(Resource::DatabaseSize) >> 10) * stored_ms / 1_000,
             ))
         });
         let sessions = self.board.gates.sessions.counts().into_iter();
@@ -130,6 +132,7 @@ impl UsageMeter {
         {
             *unconfirmed = None;
         }
+        self.samples.lock().is_cut_off = unconfirmed.is_some();
         unconfirmed.is_none()
     }
 }

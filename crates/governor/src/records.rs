@@ -1,6 +1,7 @@
 //! The values that pass between the watchers, the board and the cycle.
 
 use quorate_model::{DatabaseId, Objective, ReplicaId, ServerId};
+use quorate_throttle::process::ProcessRole;
 use quorate_throttle::replay::ReplayLoad;
 use quorate_throttle::{Level, Resource, Verdict};
 use serde::{Deserialize, Serialize};
@@ -53,8 +54,8 @@ pub struct Usage {
     pub busy: BTreeSet<u32>,
     pub runnable: usize,
     pub session_millicores: u64,
-    /// WAL senders that copy the database to a new replica.
-    pub base_backups: BTreeSet<u32>,
+    /// Autovacuum workers, and WAL senders that copy the database to a new replica.
+    pub helpers: BTreeMap<u32, ProcessRole>,
     /// The bytes of each session, by its backend.
     pub session_memory: BTreeMap<u32, u64>,
     pub session_temp_files: BTreeMap<u32, u64>,

@@ -5,8 +5,10 @@ use super::board::Board;
 use super::records::Judged;
 use quorate_clock::background;
 use quorate_model::{ServerId, Term};
+use quorate_proxy::CpuTreatment;
 use quorate_throttle::cgroup::{self, CgroupVersion, CpuClaim, CpuGroup, CpuGroups, CpuShare};
-use quorate_throttle::{priorities, process};
+use quorate_throttle::priorities;
+use quorate_throttle::process::{self, ProcessRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,9 +27,10 @@ struct ShareKeeper {
     groups: Option<CpuGroups>,
     /// The quotas of those who use parallel workers, and when each was set.
     quotas: BTreeMap<CpuGroup, (u64, Instant)>,
-    /// Of the backends that were made nicer.
+    /// What each backend was last given.
     niceness: BTreeMap<u32, i32>,
-    /// When each server last ran too many statements.
+    /// When each server last used a CPU, and when it last ran too many statements.
+    active: BTreeMap<ServerId, Instant>,
     crowding: BTreeMap<ServerId, Instant>,
 }
 
@@ -86,9 +89,14 @@ impl ShareKeeper {
         let claims = Vec::from_iter(all.iter().map(claim));
         let mut shares = cgroup::shares(board.millicores, &claims, |server| *budgets.get(&server)?);
         // The daemon's threads get half of the background's share, which is in hundredths.
-        let of_background = shares.get(&CpuGroup::Background).map(|share| share.weight * 5);
+        // It is a cap and no weight, so idle servers do not count.
+        let busy = Vec::from_iter(all.iter().filter(|of| !of.usage.busy.is_empty()).map(claim));
+        let of_background = cgroup::shares(board.millicores, &busy, |_| None)
+            .get(&CpuGroup::Background)
+            .map(|share| share.weight * 5);
         background::set_share(of_background.filter(|_| board.attention().is_cpu_busy));
         self.correct_quotas(&mut shares, &all);
+        cgroup::nest_quotas(&mut shares);
         if let Some(groups) = &mut self.groups {
             let now = place(groups, board, &shares, &all)
                 .map_or_else(|error| format!("failing: {error}"), |()| name(groups));
@@ -141,15 +149,23 @@ impl ShareKeeper {
         for Judged { tenant, usage, .. } in all {
             let runnable = loads.get(&tenant.server).map_or(0, |(runnable, _)| *runnable);
             let wanted = priorities::niceness(runnable, board.millicores);
+            board
+                .gates
+                .find(tenant.database)
+                .inspect(|gate| gate.set_cpu_treatment(CpuTreatment::Nicer(wanted)));
             for pid in usage.backends.keys() {
-                let known = before.get(pid).copied().unwrap_or(0);
-                let niceness = if usage.busy.contains(pid) { wanted } else { known.min(wanted) };
-                if niceness != known {
+                let known = before.get(pid).copied();
+                let niceness =
+                    if usage.busy.contains(pid) { wanted } else { known.unwrap_or(wanted).min(wanted) };
+                if has_neighbours && Some(niceness) != known {
                     let _ = process::set_niceness(*pid, niceness);
                 }
-                self.niceness.extend((niceness > 0).then_some((*pid, niceness)));
+                self.niceness.insert(*pid, niceness);
             }
         }
+        self.active.extend(loads.keys().map(|server| (*server, Instant::now())));
+        self.active.retain(|_, at| at.elapsed() < CROWDING_LASTS);
+        loads.retain(|_, _| self.active.len() > 1);
         let cores = board.millicores.div_ceil(1_000);
         let crowds = |(runnable, requests): (usize, usize)| {
             runnable as u64 > cores && requests as u64 > CROWD_PER_CORE * cores
@@ -172,9 +188,18 @@ fn place(groups: &mut CpuGroups, board: &Board, shares: &Shares, all: &[Judged])
             usage.postmaster.map(|pid| (pid, if tenant.is_learner { CpuGroup::Background } else { system })),
         );
         exceptions.extend(usage.backends.keys().map(|pid| (*pid, sessions)));
-        exceptions.extend(usage.base_backups.iter().map(|pid| (*pid, CpuGroup::Background)));
+        exceptions.extend(usage.helpers.iter().map(|(pid, role)| {
+            (
+                *pid,
+                if *role == ProcessRole::Autovacuum {
+                    CpuGroup::Autovacuum(tenant.server)
+                } else {
+                    CpuGroup::Background
+                },
+            )
+        }));
         if let Some(gate) = board.gates.find(tenant.database) {
-            gate.set_cpu_group(Some(groups.directory(sessions)));
+            gate.set_cpu_treatment(CpuTreatment::Group(groups.directory(sessions)));
         }
     }
     groups.place(&postmasters, &exceptions)

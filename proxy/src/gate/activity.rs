@@ -55,6 +55,13 @@ pub enum BackendInterruption {
     Terminate,
 }
 
+/// What is done with a tenant's new process.
+#[derive(Clone, Debug)]
+pub enum CpuTreatment {
+    Group(PathBuf),
+    Nicer(i32),
+}
+
 impl BackendActivity {
     /// The acknowledgements of a backend that is seen writing wait for the log's budget, whatever their command tags say.
     pub fn note_whether_it_writes(&self) {
@@ -77,8 +84,12 @@ impl Gate {
         if let Some((bytes, _)) = self.allowance.memory_limit() {
             let _ = process::limit_memory(pid, Some(bytes));
         }
-        if let Some(group) = self.cpu_group.lock().clone() {
-            tokio::task::spawn_blocking(move || cgroup::join(&group, pid));
+        match self.cpu_treatment.lock().clone() {
+            CpuTreatment::Group(group) => {
+                drop(tokio::task::spawn_blocking(move || cgroup::join(&group, pid)))
+            }
+            CpuTreatment::Nicer(0) => {}
+            CpuTreatment::Nicer(more) => drop(process::set_niceness(pid, more)),
         }
     }
 
@@ -97,9 +108,8 @@ impl Gate {
         idle.filter_map(|slot| Some(slot.backend()?.pid.unsigned_abs())).collect()
     }
 
-    /// The CPU group that new backends join.
-    pub fn set_cpu_group(&self, group: Option<PathBuf>) {
-        *self.cpu_group.lock() = group;
+    pub fn set_cpu_treatment(&self, treatment: CpuTreatment) {
+        *self.cpu_treatment.lock() = treatment;
     }
 
     /// The sessions with a request in flight, and those among them that no mode restricts.

@@ -133,15 +133,19 @@ impl Gate {
         admitted.await.map_err(|full| allowance.reached(Resource::Sessions, Level::Hard, full, unix_ms()))
     }
 
-    /// Counts a login to any database of this one's server. Fails with the count and the budget.
+    /// Counts a login to any database of this one's server. Fails with the count and the budget. A stand-in does not see
+    /// the logins at other gates, so it asks the nodes each time.
     pub(crate) async fn admit_to_server<F: Future<Output = CensusAnswers>>(
         &self,
         session: (NodeId, u64),
-        budget: u64,
+        (budget, is_stand_in): (u64, bool),
         ask: impl FnOnce(Option<BTreeSet<NodeId>>) -> F,
     ) -> Result<(), (u64, u64)> {
         let (arrived, generation) = (boot_now(), self.passing().map_or(0, |open| open.generation));
         let mut census = self.server_census.lock().await;
+        if is_stand_in && census.asked_at <= arrived {
+            census.complete_in = None;
+        }
         // Another budget may have followed a time without one, in which nothing was counted.
         let period = (generation, boot_now() / SERVER_CENSUS_NANOS + budget);
         census.admit((session, arrived), Some(budget), period, ask).await

@@ -23,7 +23,7 @@ mod quorum_checks;
 mod registry;
 mod shared_checks;
 
-pub use activity::{BackendActivity, BackendInterruption, InstanceActivity, throttled};
+pub use activity::{BackendActivity, BackendInterruption, CpuTreatment, InstanceActivity, throttled};
 pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
 pub use permit::SessionPermit;
@@ -138,7 +138,7 @@ pub struct Gate {
     /// Of the tenant's database, which may be renamed while the gate is open.
     name: Mutex<String>,
     pub allowance: Arc<Allowance>,
-    cpu_group: Mutex<Option<PathBuf>>,
+    cpu_treatment: Mutex<CpuTreatment>,
     /// The tenant's backends. The governor removes those that have ended.
     backends: Mutex<std::collections::BTreeSet<u32>>,
     pub backend_added: Notify,
@@ -191,7 +191,7 @@ impl Gate {
             catalog: Arc::default(),
             name: Mutex::default(),
             allowance: Arc::new(allowance),
-            cpu_group: Mutex::default(),
+            cpu_treatment: Mutex::new(CpuTreatment::Nicer(0)),
             backends: Mutex::default(),
             backend_added: Notify::new(),
             census: tokio::sync::Mutex::default(),

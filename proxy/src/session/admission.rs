@@ -36,7 +36,7 @@ impl ProxyContext {
                 let Some(gate) = self.gates.find(database).filter(|gate| gate.passing().is_ok()) else {
                     return ProxyResponse::NotOpen("the gate is not open".to_owned());
                 };
-                let counted = self.count_for_server(&gate, session, budget).await;
+                let counted = self.count_for_server(&gate, session, (budget, false)).await;
                 return counted.map_or_else(ProxyResponse::BudgetFull, |()| ProxyResponse::Done);
             }
             ProxyRequest::ListSessions(filter) => {
@@ -49,15 +49,15 @@ impl ProxyContext {
         answer(&self.gates, question).await
     }
 
-    /// The gate of a server's oldest database counts for it. While that does not answer, each gate counts by itself, so
+    /// The gate of a server's oldest database with a primary counts for it. While that does not answer, each gate counts by itself, so
     /// that one database's outage does not lock clients out of the others.
     async fn admit_to_budget(&self, gate: &Gate, session: (NodeId, u64)) -> Result<(), Verdict> {
         let Some(budget) = gate.allowance.budget(Term::Sessions) else { return Ok(()) };
         let map = self.map.borrow().clone();
         let Some(own) = map.databases.get(&gate.database()) else { return Ok(()) };
-        let oldest = map
-            .databases_of(own.server)
-            .find(|database| !matches!(database.phase, Phase::Creating | Phase::Dropping));
+        let oldest = map.databases_of(own.server).find(|database| {
+            !matches!(database.phase, Phase::Creating | Phase::Dropping) && database.primary().is_some()
+        });
         let mut counted = None;
         if let Some((database, node)) = oldest.and_then(|oldest| Some((oldest.id, oldest.primary_node()?))) {
             if node != self.config.node {
@@ -69,12 +69,12 @@ impl ProxyContext {
                     _ => None,
                 };
             } else if let Some(counter) = self.gates.find(database) {
-                counted = Some(self.count_for_server(&counter, session, budget).await);
+                counted = Some(self.count_for_server(&counter, session, (budget, false)).await);
             }
         }
         let counted = match counted {
             Some(counted) => counted,
-            None => self.count_for_server(gate, session, budget).await,
+            None => self.count_for_server(gate, session, (budget, true)).await,
         };
         counted.map_err(|count| {
             gate.allowance.reached(
@@ -86,7 +86,12 @@ impl ProxyContext {
         })
     }
 
-    async fn count_for_server(&self, gate: &Gate, session: (NodeId, u64), budget: u64) -> Result<(), u64> {
+    async fn count_for_server(
+        &self,
+        gate: &Gate,
+        session: (NodeId, u64),
+        budget: (u64, bool),
+    ) -> Result<(), u64> {
         let ask = |nodes| {
             let map = self.map.borrow().clone();
             let server = map.databases.get(&gate.database()).map(|database| database.server);

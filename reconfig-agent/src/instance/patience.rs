@@ -20,6 +20,8 @@ const CANDIDATES: usize = 3;
 pub struct Asked {
     postmaster: u32,
     backend: Mutex<AskedBackend>,
+    /// The states of proc(5) in which one of the instance's processes counts as hung.
+    hung_states: &'static [char],
 }
 
 enum AskedBackend {
@@ -30,7 +32,12 @@ enum AskedBackend {
 
 impl Asked {
     pub fn new(postmaster: u32) -> Asked {
-        Asked { postmaster, backend: Mutex::new(AskedBackend::Known(postmaster)) }
+        Asked { postmaster, backend: Mutex::new(AskedBackend::Known(postmaster)), hung_states: &['T', 't'] }
+    }
+
+    /// For a probe of the disk.
+    pub fn for_write(postmaster: u32) -> Asked {
+        Asked { hung_states: &['T', 't', 'D'], ..Asked::new(postmaster) }
     }
 
     pub fn begin_login(&self) {
@@ -58,14 +65,15 @@ impl Asked {
             }
         };
         let state = |pid| quorate_pg_files::process::stat_fields(pid)?.first()?.chars().next();
-        is_ready || is_starved(&String::from_iter(children(self.postmaster).into_iter().filter_map(state)))
+        is_ready
+            || self.is_starved(&String::from_iter(children(self.postmaster).into_iter().filter_map(state)))
     }
-}
 
-/// By the states of its processes (proc(5)): several want a processor, and none is stopped or waits for a disk. A backend
-/// with a low priority or a used-up quota can then hold one of PostgreSQL's internal locks for seconds.
-fn is_starved(states: &str) -> bool {
-    states.matches('R').count() > 1 && !states.contains(['D', 'T', 't'])
+    /// By the states of its processes. A backend with a low priority or a used-up quota can hold one of PostgreSQL's
+    /// internal locks for seconds.
+    fn is_starved(&self, states: &str) -> bool {
+        states.contains('R') && !states.contains(self.hung_states)
+    }
 }
 
 /// In the order of their births. Not every kernel has the list.
@@ -104,7 +112,9 @@ mod tests {
 
     #[test]
     fn busy_backends_excuse_a_late_answer_unless_something_hangs() {
-        assert_eq!(["SSRRR", "SSR", "SDRRR", "STRRR"].map(is_starved), [true, false, false, false]);
+        let excused = |asked: Asked| ["SSR", "SSS", "SDRRR", "STRRR"].map(|states| asked.is_starved(states));
+        assert_eq!(excused(Asked::new(1)), [true, false, true, false]);
+        assert_eq!(excused(Asked::for_write(1)), [true, false, false, false]);
     }
 
     #[tokio::test]

@@ -58,7 +58,7 @@ impl Stall {
         if !self.is_suspect(progress, Instant::now()) {
             return self.stalled_at.is_none();
         }
-        let asked = Asked::new(postmaster);
+        let asked = Asked::for_write(postmaster);
         match asked.answer(WRITE_DEADLINE, write(sockets, &asked)).await {
             // An error is not a stall; other checks detect it.
             Some(_) => self.still = None,

@@ -15,6 +15,7 @@ pub enum CpuGroup {
     System(ServerId),
     Server(ServerId),
     Sessions(ServerId, ReplicaId),
+    Autovacuum(ServerId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,7 @@ impl CpuGroup {
             CpuGroup::System(server) => format!("s{}-system", server.0),
             CpuGroup::Server(server) => format!("s{}-sessions", server.0),
             CpuGroup::Sessions(server, replica) => format!("s{}-sessions/{replica}", server.0),
+            CpuGroup::Autovacuum(server) => format!("s{}-sessions/autovacuum", server.0),
         }
     }
 }
@@ -77,14 +79,27 @@ pub fn shares(
         let (promised, budget) = (all.iter().filter_map(|claim| claim.promised).sum::<u64>(), budget(server));
         shares.insert(CpuGroup::System(server), CpuShare::new(promised.max(1_000), None));
         shares.insert(CpuGroup::Server(server), CpuShare::new(total, budget));
+        // A vacuum runs the tenant's index expressions, but must not starve behind its sessions.
+        shares.insert(CpuGroup::Autovacuum(server), CpuShare::new(total, None));
         // Secondaries have their groups too, for the first sessions after a failover.
         for claim in &all {
-            let quota = claim.max_millicores.filter(|own| budget.is_none_or(|budget| *own < budget));
-            let share = CpuShare::new(claim.promised.unwrap_or(each / without.max(1)), quota);
+            let share = CpuShare::new(claim.promised.unwrap_or(each / without.max(1)), claim.max_millicores);
             shares.insert(CpuGroup::Sessions(server, claim.replica), share);
         }
     }
     shares
+}
+
+/// Drops a database's quota where its server's is no larger. Version 1 would refuse the server's.
+pub fn nest_quotas(shares: &mut BTreeMap<CpuGroup, CpuShare>) {
+    let outer = shares.clone();
+    for (group, share) in shares {
+        if let CpuGroup::Sessions(server, _) = group
+            && let Some(budget) = outer.get(&CpuGroup::Server(*server)).and_then(|share| share.max_millicores)
+        {
+            share.max_millicores.take_if(|own| *own >= budget);
+        }
+    }
 }
 
 /// The next quota for a tenant that has `used` this much under `quota`. Parallel workers begin in their postmaster's
@@ -126,6 +141,15 @@ mod tests {
         assert_eq!(weights(2_000, &claims), [25, 100, 50, 25]);
         assert_eq!(weights(64_000, &[claim(1, 1, Some(50)), claim(2, 2, None)]), [100, 5, 100]);
         assert_eq!(weights(2_000, &[claim(1, 1, Some(2_000)), claim(2, 2, None)]), [5, 200, 5]);
+    }
+
+    #[test]
+    fn no_quota_is_above_the_one_around_it() {
+        let claims = [(1, 800), (2, 300)]
+            .map(|(id, most)| CpuClaim { max_millicores: Some(most), ..claim(1, id, None) });
+        let mut shares = shares(2_000, &claims, |_| Some(500));
+        nest_quotas(&mut shares);
+        assert_eq!(Vec::from_iter(shares.values().filter_map(|share| share.max_millicores)), [500, 300]);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! ```text
 //! top ─┬─ daemon
 //!      ├─ background            new replicas, restore tests and tools: weighted like a server without a promise
-//!      ├─ s7-sessions ─── r91   a server's backends and those of each database: the only groups with quotas
+//!      ├─ s7-sessions ─┬─ r91   a server's backends and those of each database: the only groups with quotas
+//!      │               └─ autovacuum
 //!      └─ s7-system             postmasters, replication and the daemon's sessions: at least the weight of a CPU
 //! ```
 //! A quota on a whole instance starves its postmaster and causes a failover, and so does a small weight that it shares
@@ -13,7 +14,7 @@
 mod layout;
 mod locate;
 
-pub use layout::{CpuClaim, CpuGroup, CpuShare, corrected_quota, shares};
+pub use layout::{CpuClaim, CpuGroup, CpuShare, corrected_quota, nest_quotas, shares};
 pub use locate::CgroupVersion;
 
 use crate::process;

@@ -31,7 +31,9 @@ pub async fn run(watched: &Watched) {
     let (mut watch, mut process) = (ChildWatch::default(), watched.instance.process());
     while let Some(round) = watched.round() {
         let postmaster = match *process.borrow_and_update() {
-            PostmasterState::Running { pid } | PostmasterState::Hung { pid } => Some(pid),
+            PostmasterState::Starting { pid }
+            | PostmasterState::Running { pid }
+            | PostmasterState::Hung { pid } => Some(pid),
             _ => None,
         };
         let pause = watch.step(watched, &round, postmaster);

@@ -3,7 +3,7 @@
 use quorate_throttle::process::{self, ProcessRole, ProcessTimes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A process that is not the tenant's and uses this much between two samples may be sending a base backup.
+/// A process that is not the tenant's and uses this much between two samples may be a vacuum or a base backup.
 const NOTABLE_MS: u64 = 50;
 
 #[derive(Debug, Default)]
@@ -11,7 +11,7 @@ pub struct CpuMeter {
     /// The postmaster, with the time of all processes that it has had.
     total_ms: Option<(u32, u64)>,
     times: BTreeMap<u32, ProcessTimes>,
-    base_backups: BTreeSet<u32>,
+    helpers: BTreeMap<u32, ProcessRole>,
 }
 
 /// Since the last sample.
@@ -24,7 +24,7 @@ pub struct CpuSample {
     /// Of the tenant's processes.
     pub busy: BTreeSet<u32>,
     pub runnable: usize,
-    pub base_backups: BTreeSet<u32>,
+    pub helpers: BTreeMap<u32, ProcessRole>,
 }
 
 impl CpuMeter {
@@ -47,13 +47,16 @@ impl CpuMeter {
                 continue;
             }
             sample.sessions_ms = sample.sessions_ms.saturating_sub(ms);
-            if self.base_backups.contains(&pid)
-                || ms >= NOTABLE_MS && process::role(pid) == Some(ProcessRole::BaseBackup)
-            {
-                sample.base_backups.insert(pid);
-            }
+            let role = self
+                .helpers
+                .get(&pid)
+                .copied()
+                .or_else(|| process::role(Some(pid).filter(|_| ms >= NOTABLE_MS)?));
+            let helper =
+                role.filter(|role| matches!(role, ProcessRole::BaseBackup | ProcessRole::Autovacuum));
+            sample.helpers.extend(helper.map(|role| (pid, role)));
         }
-        (self.times, self.base_backups) = (times, sample.base_backups.clone());
+        (self.times, self.helpers) = (times, sample.helpers.clone());
         sample
     }
 }

@@ -78,7 +78,7 @@ impl SessionWatch {
         };
         // Later ones replace earlier ones, so that a session hears of its own limit first.
         let mut over = BTreeMap::new();
-        if let Some(limit) = budget.get(Term::TempFiles) {
+        if let Some(limit) = budget.get(Term::TempFiles).filter(|_| !temp.is_empty()) {
             over.extend(largest_beyond(
                 of_server(|usage| &usage.session_temp_files),
                 Resource::BudgetTempFiles,
