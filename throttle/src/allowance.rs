@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quorate_model::{Objective, ServerId, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// A limit that is reached again within this time belongs to the same incident.
@@ -47,6 +47,8 @@ pub struct Allowance {
     log_meter: Mutex<Option<LogMeter>>,
     pub output: RateBudget,
     logins: RateBudget,
+    /// The memory of its server's sessions here that stopping their statements would not free.
+    idle_memory: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -80,6 +82,7 @@ impl Allowance {
             log_meter: Mutex::default(),
             output: RateBudget::new(100),
             logins: RateBudget::new(1_000),
+            idle_memory: AtomicU64::new(0),
             state: Mutex::default(),
         }
     }
@@ -219,10 +222,18 @@ impl Allowance {
         recent.map(|(verdict, _)| verdict.clone()).collect()
     }
 
+    pub fn set_idle_memory(&self, bytes: u64) {
+        self.idle_memory.store(bytes, Relaxed);
+    }
+
     /// Counts a login at `now`, in nanoseconds from any fixed instant.
     pub fn admit_login(&self, now: u64, now_ms: u64) -> Result<(), Verdict> {
         if let Some(verdict) = self.state.lock().terms.verdicts.iter().find(|verdict| verdict.bars_logins()) {
             return Err(verdict.clone());
+        }
+        let used = self.idle_memory.load(Relaxed);
+        if let Some(budget) = self.budget(Term::Memory).filter(|budget| used >= *budget) {
+            return Err(self.reached(Resource::BudgetMemory, Level::Hard, (used, budget), now_ms));
         }
         match self.logins.rate() {
             _ if self.logins.try_charge(now) => Ok(()),

@@ -45,6 +45,11 @@ impl Verdict {
         format!("{:08x}", hasher.finish() as u32)
     }
 
+    /// Whether it delays and refuses nothing.
+    pub fn is_warning(&self) -> bool {
+        self.level == Level::Soft && (self.resource.is_quota() || self.resource == Resource::Cpu)
+    }
+
     /// Whether new logins are refused too.
     pub fn bars_logins(&self) -> bool {
         self.level == Level::Hard && matches!(self.resource, Resource::Cpu | Resource::Memory)
@@ -155,11 +160,12 @@ impl Verdict {
             Resource::BudgetStorage => {
                 " First make room in any database of the server, with TRUNCATE, DROP, or DELETE and VACUUM FULL, or ask for a larger budget."
             }
-            Resource::SessionMemory | Resource::BudgetMemory => {
-                " Lower work_mem, or run fewer or smaller queries at once."
+            Resource::SessionMemory => " Lower work_mem, or make the query smaller.",
+            Resource::BudgetMemory => {
+                " Close idle connections, lower work_mem, or run fewer queries at once."
             }
             Resource::TempFiles | Resource::BudgetTempFiles => {
-                " Run fewer or smaller sorts and joins at once."
+                " Run fewer or smaller sorts, joins and index builds at once, or ask for more temp_files."
             }
             Resource::DataSpace if self.level == Level::Hard => {
                 " Writes resume when the database has moved, or an operator has made room."

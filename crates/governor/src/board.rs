@@ -207,6 +207,12 @@ impl Board {
         primaries.filter_map(|entry| read(&entry.tenant, &entry.usage)).collect()
     }
 
+    pub fn set_idle_memory(&self, server: ServerId, bytes: u64) {
+        let state = self.state.lock();
+        let own = state.entries.values().filter(|entry| entry.tenant.server == server);
+        own.for_each(|entry| entry.gate.allowance.set_idle_memory(bytes));
+    }
+
     pub fn set_crowding(&self, servers: BTreeSet<ServerId>) {
         if self.state.lock().crowding != servers {
             self.change(None, |state| state.crowding = servers);

@@ -1,5 +1,6 @@
 //! The notices of statements that change resource limits.
 
+use super::show_throttle::budget_use;
 use crate::language::setting::SettingChanges;
 use crate::statement::StatementContext;
 use quorate_model::capacity::RESERVED_CONNECTIONS;
@@ -40,6 +41,22 @@ pub async fn tell_of_budget(
 ) {
     let name = &server.name;
     session.notice(format!("the change applies within a second, to open sessions too; SHOW SERVER {name} shows the budget and its use")).await;
+    let (budget, reports) = (map.budget(server.id), session.context.throttles(true).await);
+    for (term, effect) in
+        [(Term::Storage, "inserts and updates are refused"), (Term::Sessions, "new logins are refused")]
+    {
+        let used: u64 =
+            map.databases_of(server.id).filter_map(|database| budget_use(database, term, &reports)).sum();
+        if budget.get(term).is_some_and(|limit| used > limit) {
+            session
+                .warn(format!(
+                    "{name} is already beyond its budget, with {} = {}: {effect}",
+                    term.name(),
+                    term.unit().show(used)
+                ))
+                .await;
+        }
+    }
     if changes.iter().any(|(setting, _)| **setting == BUDGET_CPU_MAX)
         && map.budget(server.id).get(Term::CpuMax).is_some()
     {

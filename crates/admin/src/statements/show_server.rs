@@ -42,7 +42,10 @@ const COLUMNS: &[Column] = &[
     ),
     int("memory_bytes", "Of its sessions."),
     int("temp_bytes", "Their temporary files."),
-    text("throttled", "The resources that it is throttled for now, as in `SHOW THROTTLE`."),
+    text(
+        "throttled",
+        "The resources for which statements were delayed or refused in the last ten seconds, as in `SHOW THROTTLE`. A cap on CPUs is not listed.",
+    ),
 ];
 
 /// In the order of their columns.
@@ -87,7 +90,11 @@ impl AdminStatement for ShowServer {
                 .values()
                 .filter_map(|report| report.databases.get(&database.id))
                 .flat_map(|of| &of.verdicts);
-            let throttled = listed(verdicts.map(|verdict| verdict.resource.name().to_owned()));
+            let throttled = listed(
+                verdicts
+                    .filter(|verdict| !verdict.is_warning())
+                    .map(|verdict| verdict.resource.name().to_owned()),
+            );
             row(places, |term| budget_use(database, term, &reports), throttled)
         };
         let mut rows = Vec::from_iter(databases.iter().map(of_database));

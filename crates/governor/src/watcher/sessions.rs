@@ -98,12 +98,11 @@ impl SessionWatch {
             over.extend(each_beyond(&temp, Resource::TempFiles, limit));
         }
         if let Some(limit) = budget.get(Term::Memory) {
-            over.extend(largest_beyond(
-                of_server(|usage| &usage.session_memory),
-                Resource::BudgetMemory,
-                limit,
-                IDLE_MEMORY,
-            ));
+            let sizes = of_server(|usage| &usage.session_memory);
+            watched
+                .board
+                .set_idle_memory(server, sizes.iter().map(|(_, bytes)| IDLE_MEMORY.min(*bytes)).sum());
+            over.extend(largest_beyond(sizes, Resource::BudgetMemory, limit, IDLE_MEMORY));
         }
         if let Some(limit) = objective.get(Term::SessionMemory) {
             let allocated = memory.iter().map(|(pid, of)| (*pid, of.allocated)).collect();

@@ -111,7 +111,7 @@ settings! {
     BUDGET_CPU_MAX "budget_cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;
     /// Memory of the sessions of all its databases, on each node.
     BUDGET_MEMORY "budget_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
-    /// Their temporary files, on each node. Without it, budget_storage is the limit.
+    /// Their temporary files, on each node. Until it is set, budget_storage is the limit.
     BUDGET_TEMP_FILES "budget_temp_files": Quantity(Bytes, MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
     /// Client connections to all its databases.
     BUDGET_SESSIONS "budget_sessions": Quantity(Count, 1, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;

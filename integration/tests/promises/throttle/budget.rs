@@ -84,31 +84,51 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Each statement fits by itself. The larger one is stopped, and the other one goes on.
+    /// Each statement fits by itself. The larger one is stopped, and the other one, with less than half, goes on.
     async fn memory_and_files(&self) -> anyhow::Result<()> {
-        let holds = |mb: u32| {
-            format!("DO $$ DECLARE held text := repeat('x', {mb}000000); BEGIN PERFORM pg_sleep(2); END $$")
+        let holds = |mb: u32, wait: &str| {
+            format!("DO $$ DECLARE held text := repeat('x', {mb}000000); BEGIN PERFORM {wait}; END $$")
         };
-        let spills = |rows: u32| format!("SELECT pg_sleep(2) FROM generate_series(1, {rows}) LIMIT 1");
+        let spills = |rows: u32, wait: &str| format!("SELECT {wait} FROM generate_series(1, {rows}) LIMIT 1");
+        let (sleeps, waits) = ("pg_sleep(50)", "pg_advisory_xact_lock(1)");
         let cases = [
-            ("memory", "128MB", "128 * 2 ^ 20", [holds(45), holds(35)], "53200", "budget-memory"),
+            (
+                "memory",
+                "128MB",
+                "128 * 2 ^ 20",
+                [holds(50, sleeps), holds(18, waits)],
+                "53200",
+                "budget-memory",
+            ),
             (
                 "temp_files",
                 "16MB",
                 "16 * 2 ^ 20",
-                [spills(900_000), spills(600_000)],
+                [spills(900_000, sleeps), spills(500_000, waits)],
                 "53400",
                 "budget-temp-files",
             ),
         ];
+        let holder = self.ports[1].session().await?;
         for (name, value, shown, [larger, smaller], code, resource) in cases {
             self.set(name, value, shown).await?;
-            let (stopped, spared) =
-                tokio::join!(self.sessions[0].rows(&larger), self.sessions[1].rows(&smaller));
-            Refusal::expect(stopped, code, resource)?;
-            spared.context("the smaller one")?;
+            holder.run("SELECT pg_advisory_lock(1)").await?;
+            let stopped = async {
+                Refusal::expect(self.sessions[0].rows(&larger).await, code, resource)?;
+                holder.run("SELECT pg_advisory_unlock(1)").await
+            };
+            tokio::try_join!(stopped, self.sessions[1].run(&smaller))?;
         }
-        Ok(())
+        self.set("memory", "64MB", "64 * 2 ^ 20").await?;
+        let mut idle = Vec::new();
+        while idle.len() < 60 {
+            match self.ports[idle.len() % 2].connect().await {
+                Ok(session) => idle.push(session),
+                refused => return Refusal::expect(refused, "53200", "budget-memory").map(drop),
+            }
+            tokio::time::sleep(Duration::from_millis(30)).await;
+        }
+        anyhow::bail!("60 idle sessions fit into 64 MB")
     }
 
     async fn sessions(&self) -> anyhow::Result<()> {
@@ -175,6 +195,15 @@ impl<'a> Server<'a> {
         };
         let total: f64 = try_join_all(self.sessions.iter().map(fill)).await?.into_iter().sum();
         ensure!((43.0..60.0).contains(&total), "they have {total} MB");
+        let admin = quorate_integration::AdminClient::endpoint(self.tenant.cluster.node("n1")?.admin)
+            .session()
+            .await?;
+        admin.run("ALTER SERVER demo SET BUDGET (storage = '40MB')").await?;
+        ensure!(
+            admin.notices().iter().any(|notice| notice.message().contains("already beyond")),
+            "{:?}",
+            admin.notices()
+        );
         self.until_shown("storage", "used > 43 * 2 ^ 20").await?;
         self.sessions[0].run("DROP DATABASE more WITH (FORCE)").await?;
         wait::until("writes resume", LIMIT, async || {

@@ -25,8 +25,7 @@ pub async fn hogs(ports: &[&Endpoint], each: usize) -> anyhow::Result<()> {
 /// The demo's server has two databases, and six times the sessions of the other one.
 pub async fn equal_shares(tenant: &Tenant<'_>, more: &Endpoint) -> anyhow::Result<()> {
     let other = create_tenant(tenant.cluster, "other", "n1").await?;
-    let (cpus, has_cgroups) =
-        (std::thread::available_parallelism()?.get().min(16), tenant.has_cgroups().await?);
+    let cpus = std::thread::available_parallelism()?.get().min(16);
     let both = async || {
         let of_demo = cpu_seconds(tenant.cluster, &[DEMO_DATABASE.into(), "demo.more".into()]).await?;
         anyhow::Ok([of_demo, cpu_seconds(tenant.cluster, &["other.other".into()]).await?])
@@ -38,8 +37,8 @@ pub async fn equal_shares(tenant: &Tenant<'_>, more: &Endpoint) -> anyhow::Resul
         let now = both().await?;
         let ratio = (now[0] - before[0]) / (now[1] - before[1]);
         eprintln!("the server with six times the sessions got {ratio:.2} times the CPU time");
-        // It would be 6. Priorities are exact only on each CPU, among the processes that happen to be there.
-        ensure!(ratio < if has_cgroups { 1.5 } else { 3.0 }, "it got {ratio} times the CPU time");
+        // It would be 6. Shares are exact only on each CPU, so the exact figure is checked in a guest with one.
+        ensure!(ratio < 3.0, "it got {ratio} times the CPU time");
         Ok(())
     };
     let (of_demo, of_other) = ([&tenant.ports[0], more], [&other]);
