@@ -119,6 +119,9 @@ pub fn recorded_text(lexemes: &[Lexeme]) -> String {
                 "…".to_owned()
             }
             AdminToken::Text(_) if is_word(at.wrapping_sub(1), "password") => "'…'".to_owned(),
+            AdminToken::Text(_) if is_word(at.wrapping_sub(1), "token") && is_word(1, "region") => {
+                "'…'".to_owned()
+            }
             AdminToken::Text(text) if text.to_ascii_uppercase().contains("AGE-SECRET-KEY-") => {
                 "'…'".to_owned()
             }

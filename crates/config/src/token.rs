@@ -2,6 +2,8 @@
 //!
 //! AUTHORITY is the hash of the public key of the cluster's authority. A joining machine checks the server against it
 //! before it sends SECRET. Both are in unpadded URL-safe Base64.
+//!
+//! A token that pairs two regions begins with `qr1.`, and has the hash of the region's key instead.
 
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use base64::Engine;
@@ -12,6 +14,7 @@ use quorate_transport::certificate::fingerprint;
 use std::time::Duration;
 
 const PREFIX: &str = "q1.";
+pub const REGION_PREFIX: &str = "qr1.";
 pub const DEFAULT_VALIDITY: &str = "24h";
 /// Enough that one still answers when some are lost.
 pub const MAX_ADDRESSES: usize = 5;
@@ -33,8 +36,12 @@ impl JoinToken {
 
     /// Ignores what copying adds: quotes, line breaks, spaces and a byte order mark.
     pub fn parse(text: &str) -> Option<JoinToken> {
+        JoinToken::parse_as(PREFIX, text)
+    }
+
+    pub fn parse_as(prefix: &str, text: &str) -> Option<JoinToken> {
         let text = text.replace(|c: char| c.is_whitespace() || "\u{feff}'\"".contains(c), "");
-        let (rest, secret) = text.strip_prefix(PREFIX)?.rsplit_once('.')?;
+        let (rest, secret) = text.strip_prefix(prefix)?.rsplit_once('.')?;
         let (addresses, authority) = rest.rsplit_once('.')?;
         let addresses = addresses.split(',').map(|address| HostPort::parse(address, DEFAULT_PEER_PORT).ok());
         Some(JoinToken {
@@ -45,9 +52,13 @@ impl JoinToken {
     }
 
     pub fn reveal(&self) -> String {
+        self.reveal_as(PREFIX)
+    }
+
+    pub fn reveal_as(&self, prefix: &str) -> String {
         let addresses: Vec<String> = self.addresses.iter().map(HostPort::to_string).collect();
         format!(
-            "{PREFIX}{}.{}.{}",
+            "{prefix}{}.{}.{}",
             addresses.join(","),
             BASE64.encode(self.authority),
             BASE64.encode(self.secret)

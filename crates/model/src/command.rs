@@ -175,7 +175,7 @@ pub enum Command {
     Tenant(TenantCommand),
     /// Since 0.8.
     Backup(BackupCommand),
-    /// Since 0.9, like the command below.
+    /// Since 0.9, like the commands below.
     BeginPatientSwitchover {
         database: DatabaseId,
         to: Option<NodeId>,
@@ -183,6 +183,7 @@ pub enum Command {
         now_ms: u64,
     },
     RecordUsage(crate::usage::UsageBatch),
+    Region(crate::regions::RegionCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -310,4 +311,6 @@ pub enum CommandError {
     Unpromisable(String),
     #[error("operator \"{0}\" does not exist")]
     NoSuchOperator(String),
+    #[error("region \"{0}\" does not exist")]
+    NoSuchRegion(String),
 }

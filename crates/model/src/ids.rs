@@ -40,7 +40,7 @@ id!(
 );
 
 /// Chosen when the map is created. It distinguishes nodes that lost their map and created another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
 impl fmt::Display for ClusterId {

@@ -19,6 +19,7 @@ pub mod ids;
 pub mod map;
 mod nodes;
 mod queries;
+pub mod regions;
 pub mod release;
 mod replication;
 pub mod settings;

@@ -5,6 +5,7 @@ use crate::access::AccessState;
 use crate::availability::Availability;
 use crate::backups::BackupState;
 use crate::facts::{FactKey, FactValue};
+use crate::regions::Regions;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::tenants::TenantState;
 use crate::usage::UsageHistory;
@@ -62,6 +63,7 @@ pub struct PartitionMap {
     pub tenants: TenantState,
     pub backups: BackupState,
     pub usage: UsageHistory,
+    pub regions: CopyOnWrite<Regions>,
 }
 
 impl PartitionMap {

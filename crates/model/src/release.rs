@@ -44,6 +44,8 @@ features! {
     Rotation: 0, 9, replayed: false;
     /// Budgets of logical servers, and their daily usage.
     Budgets: 0, 9, replayed: false;
+    /// Pairing with other clusters.
+    Regions: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

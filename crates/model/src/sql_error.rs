@@ -150,6 +150,7 @@ impl From<CommandError> for SqlError {
             NoSuchNode(_) => SqlError::unknown_object(message).hint("SHOW NODES lists them."),
             NoSuchOperation(_) => SqlError::unknown_object(message).hint("SHOW OPERATIONS lists them."),
             NoSuchOperator(_) => SqlError::unknown_object(message).hint("SHOW OPERATORS lists them."),
+            NoSuchRegion(_) => SqlError::unknown_object(message).hint("SHOW REGIONS lists them."),
             NoSuchTier(_) => SqlError::unknown_object(message).hint("SHOW TIERS lists them."),
             // Snapshots store this variant, so it cannot gain a field for the kind.
             AlreadyExists(what) if what.starts_with("database") => SqlError::duplicate_database(message),

@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Anybody may send a request.
 const MAX_REQUEST_BYTES: usize = 16 * 1024;
@@ -72,30 +73,46 @@ pub async fn call(
     body: &[u8],
     deadline: Duration,
 ) -> Result<EnrolmentReply, EnrolmentError> {
+    let (local, mut stream) =
+        connect(address, client_config(trust).map_err(EnrolmentError::NotConnected)?).await?;
+    let refusal = |why: &str| EnrolmentError::NotConnected(io::Error::other(why));
+    if stream.get_ref().1.alpn_protocol() != Some(ENROLMENT_ALPN) {
+        return Err(refusal("it runs a release before 0.4"));
+    }
+    let node = leaf(stream.get_ref().1.peer_certificates()).and_then(|facts| facts.node);
+    let node = node.ok_or_else(|| refusal("its certificate names no node"))?;
+    Ok(EnrolmentReply { node, local, body: exchange(&mut stream, body, deadline).await? })
+}
+
+/// Also returns this machine's address.
+pub(crate) async fn connect(
+    address: SocketAddr,
+    config: Arc<ClientConfig>,
+) -> Result<(IpAddr, TlsStream<TcpStream>), EnrolmentError> {
     let connecting = async {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
         let (local, name) = (tcp.local_addr()?.ip(), ServerName::from(address.ip()));
-        let stream = TlsConnector::from(client_config(trust)?).connect(name, tcp).await?;
-        if stream.get_ref().1.alpn_protocol() != Some(ENROLMENT_ALPN) {
-            return Err(io::Error::other("it runs a release before 0.4"));
+        Ok((local, TlsConnector::from(config).connect(name, tcp).await?))
+    };
+    within(CONNECT_TIMEOUT, connecting).await.map_err(|error| {
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(_)) => EnrolmentError::OtherAuthority,
+            _ => EnrolmentError::NotConnected(error),
         }
-        let node = leaf(stream.get_ref().1.peer_certificates()).and_then(|facts| facts.node);
-        Ok((node.ok_or_else(|| io::Error::other("its certificate names no node"))?, local, stream))
-    };
-    let (node, local, mut stream) = within(CONNECT_TIMEOUT, connecting).await.map_err(|error| match error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref())
-    {
-        Some(rustls::Error::InvalidCertificate(_)) => EnrolmentError::OtherAuthority,
-        _ => EnrolmentError::NotConnected(error),
-    })?;
+    })
+}
+
+pub(crate) async fn exchange(
+    stream: &mut TlsStream<TcpStream>,
+    body: &[u8],
+    deadline: Duration,
+) -> Result<Bytes, EnrolmentError> {
     let asking = async {
-        write_frame(&mut stream, body).await?;
-        read_frame(&mut stream, MAX_RESPONSE_BYTES).await
+        write_frame(stream, body).await?;
+        read_frame(stream, MAX_RESPONSE_BYTES).await
     };
-    let body = within(deadline, asking).await.map_err(EnrolmentError::NoAnswer)?;
-    Ok(EnrolmentReply { node, local, body })
+    within(deadline, asking).await.map_err(EnrolmentError::NoAnswer)
 }
 
 fn client_config(trust: &ClusterTrust) -> io::Result<Arc<ClientConfig>> {
@@ -114,13 +131,12 @@ fn client_config(trust: &ClusterTrust) -> io::Result<Arc<ClientConfig>> {
 }
 
 /// Serves one call on a connection whose handshake is complete.
-pub(crate) async fn serve(
-    handler: &dyn EnrolmentHandler,
-    caller: Option<CertificateFacts>,
+pub(crate) async fn serve<F: Future<Output = Bytes>>(
+    answer: impl FnOnce(Bytes) -> F,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> io::Result<()> {
     let request = within(TRANSFER_TIMEOUT, read_frame(&mut stream, MAX_REQUEST_BYTES)).await?;
-    let response = handler.call(caller, request).await;
+    let response = answer(request).await;
     within(TRANSFER_TIMEOUT, async {
         write_frame(&mut stream, &response).await?;
         stream.shutdown().await

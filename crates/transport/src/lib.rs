@@ -3,7 +3,7 @@
 //! The map, the agents, the proxy and admin statements all need calls with a deadline or private streams, and
 //! an authenticated peer. A peer is identified only by the subject alternative name `n<ID>.quorate` in a
 //! certificate signed by the cluster's authority, never by its address or its messages. Only
-//! [`enrolment`] calls are taken from others.
+//! [`enrolment`] and [`region`] calls are taken from others.
 //!
 //! A call ends within its deadline, and at once if its connection breaks. Frames, queues and connections are
 //! bounded. The transport never retries a call, since only the caller knows whether that is safe. Nor does it
@@ -35,6 +35,7 @@ mod peer_link;
 mod peers;
 pub mod places;
 mod read_ahead;
+pub mod region;
 mod service;
 mod stream;
 mod verify;

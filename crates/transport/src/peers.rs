@@ -9,6 +9,7 @@ use crate::identity::Identity;
 use crate::message::{CALL_HEAD_BYTES, MAX_PREFACE_BYTES, Preface};
 use crate::mux::StreamPool;
 use crate::peer_link::{LinkContext, PeerLink};
+use crate::region::RegionHandler;
 use crate::{CallError, Handler, PeerStream, RpcError, Service, StreamHandler, StreamKind};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -34,6 +35,7 @@ pub struct Peers {
     handlers: Mutex<BTreeMap<Service, Arc<dyn Handler>>>,
     stream_handlers: Mutex<BTreeMap<StreamKind, Arc<dyn StreamHandler>>>,
     enrolment_handler: Mutex<Option<Arc<dyn EnrolmentHandler>>>,
+    region_handler: Mutex<Option<Arc<dyn RegionHandler>>>,
     /// Cancelled when the node is removed from the cluster.
     removals: Mutex<BTreeMap<NodeId, CancellationToken>>,
     is_member: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
@@ -61,6 +63,7 @@ impl Peers {
             handlers: Mutex::default(),
             stream_handlers: Mutex::default(),
             enrolment_handler: Mutex::default(),
+            region_handler: Mutex::default(),
             removals: Mutex::default(),
             is_member: OnceLock::new(),
         })
@@ -198,6 +201,11 @@ impl Peers {
     /// Installs the handler of [`crate::enrolment`] calls.
     pub fn register_enrolment(&self, handler: Arc<dyn EnrolmentHandler>) {
         *self.enrolment_handler.lock() = Some(handler);
+    }
+
+    /// Installs the handler of [`crate::region`] calls.
+    pub fn register_regions(&self, handler: Arc<dyn RegionHandler>) {
+        *self.region_handler.lock() = Some(handler);
     }
 
     /// Serves other nodes until `stop`, then closes all incoming connections.

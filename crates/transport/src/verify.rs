@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// Tells an enrolment call from the peer port's other connections.
 pub(crate) const ENROLMENT_ALPN: &[u8] = b"quorate-enrolment/1";
+/// Likewise for a call of [another region](crate::region).
+pub(crate) const REGION_ALPN: &[u8] = b"quorate-region/1";
 
 /// Nodes talk only to each other, so one cipher suite is enough. It is the cheapest safe one, since every
 /// commit passes through it several times.
@@ -147,5 +149,46 @@ impl ClientCertVerifier for AnyTime {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
+    }
+}
+
+/// Accepts every client that proves to hold the key in its certificate.
+#[derive(Debug)]
+pub(crate) struct AnyKey;
+
+impl ClientCertVerifier for AnyKey {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        AnyNode::Unverified.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        AnyNode::Unverified.supported_verify_schemes()
     }
 }

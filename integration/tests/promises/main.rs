@@ -43,6 +43,7 @@ mod pause_node;
 mod reach;
 mod recover_resumed;
 mod refusals;
+mod regions;
 mod released;
 mod replay_lag;
 mod restored_volume;

@@ -32,6 +32,7 @@ mod rebuild_replica;
 mod reconnect;
 mod recover_cluster;
 mod refresh_collation;
+mod regions;
 mod remove_node;
 mod rotate;
 mod select;
@@ -197,6 +198,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     tokens::CREATE,
     tokens::SHOW,
     tokens::DROP,
+    regions::CREATE,
+    regions::SHOW,
+    regions::DROP,
     remove_node::SPEC,
     remove_node::CANCEL,
     upgrade::FINISH,

@@ -11,6 +11,7 @@ mod nodes;
 mod objectives;
 mod operations;
 mod recovery;
+mod regions;
 mod restores;
 mod roles;
 mod servers;
@@ -111,6 +112,7 @@ impl PartitionMap {
                 self.usage.record(batch);
                 Ok(CommandResult::Done)
             }
+            Command::Region(command) => self.apply_region(command),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);

@@ -208,6 +208,9 @@ pub async fn open(
 
     let link = EnrolmentLink { identity, directory };
     let (own, serving) = (Arc::new(config.clone()), OnceLock::new());
+    let regions =
+        crate::regions::RegionLink::new(map.clone(), link.directory.clone(), config.listen.peer.ip());
+    peers.register_regions(regions.clone());
     let operator = Arc::new(AdminService {
         node,
         config: own,
@@ -216,6 +219,7 @@ pub async fn open(
         ring,
         peers,
         link,
+        regions: regions.clone(),
         serving,
     });
     let AdminService { map, ring, peers, link, .. } = operator.as_ref();
@@ -303,6 +307,9 @@ impl App {
         settings::start(node, map, &agent, peers.clone(), &stop);
 
         tokio::spawn(stop.clone().run_until_cancelled_owned(fleet::run(self.operator.clone())));
+        let leader = quorate_control::bridges::leader(map);
+        let greeting = self.operator.regions.clone().keep_addresses_current(move || leader.borrow().is_me);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(greeting));
 
         let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
         let proxy = Proxy::start(

@@ -35,6 +35,7 @@ pub(crate) fn encode(
         tenants,
         backups,
         usage: _,
+        regions: _,
     } = map.as_ref();
     let parts = (
         (nodes, servers, databases, operations, events, last_id, last_event),

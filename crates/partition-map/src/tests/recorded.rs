@@ -112,7 +112,8 @@ fn recorded_snapshots() {
         .postcard::<AccessState>("access")
         .postcard::<TenantState>("tenants")
         .postcard::<BackupState>("backups")
-        .postcard::<quorate_model::usage::UsageHistory>("usage");
+        .postcard::<quorate_model::usage::UsageHistory>("usage")
+        .postcard::<quorate_model::regions::Regions>("regions");
     for format in legacy::FIRST..legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }

@@ -1,5 +1,6 @@
 //! Accepts and serves connections from other nodes.
 
+use crate::certificate::fingerprint;
 use crate::dial::tune;
 use crate::enrolment::{self, leaf};
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
@@ -8,7 +9,8 @@ use crate::message::{MAX_PREFACE_BYTES, Preface, RpcRequest, RpcResponse};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
 use crate::places::{Place, Places};
 use crate::read_ahead::ReadAhead;
-use crate::verify::ENROLMENT_ALPN;
+use crate::region::RegionHandler;
+use crate::verify::{ENROLMENT_ALPN, REGION_ALPN};
 use crate::{PeerStream, Peers, RpcError, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
@@ -80,27 +82,47 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream, place: Place) -> i
     Ok(())
 }
 
-/// `None`: it was an enrolment call, and has been served.
+/// `None`: it was an enrolment call or one of another region, and has been served.
 async fn admit(peers: &Peers, tcp: TcpStream) -> io::Result<Option<(NodeId, Preface, TlsStream<ReadAhead>)>> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    let (is_enrolment, stream) = timeout_at(deadline, accept_tls(peers, tcp)).await??;
+    let (kind, stream) = timeout_at(deadline, accept_tls(peers, tcp)).await??;
     let caller = leaf(stream.get_ref().1.peer_certificates());
-    if is_enrolment {
-        let handler = peers.enrolment_handler.lock().clone().ok_or(io::ErrorKind::Unsupported)?;
-        return enrolment::serve(handler.as_ref(), caller, stream).await.map(|()| None);
+    match kind {
+        CallerKind::Enrolling => {
+            let handler = peers.enrolment_handler.lock().clone().ok_or(io::ErrorKind::Unsupported)?;
+            enrolment::serve(|request| handler.call(caller, request), stream).await.map(|()| None)
+        }
+        // Its certificate is not verified, so the names in it mean nothing.
+        CallerKind::Region(handler) => {
+            let key = fingerprint(&caller.ok_or(io::ErrorKind::InvalidData)?.public_key);
+            enrolment::serve(|request| handler.call(key, request), stream).await.map(|()| None)
+        }
+        CallerKind::Node => {
+            let from = caller.and_then(|facts| facts.node);
+            timeout_at(deadline, handshake(peers, from, stream)).await?.map(Some)
+        }
     }
-    let from = caller.and_then(|facts| facts.node);
-    timeout_at(deadline, handshake(peers, from, stream)).await?.map(Some)
 }
 
-/// Also returns whether the connection is for an enrolment call, which has its own rules for certificates.
-async fn accept_tls(peers: &Peers, tcp: TcpStream) -> io::Result<(bool, TlsStream<ReadAhead>)> {
+/// Each has its own rules for certificates.
+enum CallerKind {
+    Node,
+    Enrolling,
+    Region(Arc<dyn RegionHandler>),
+}
+
+async fn accept_tls(peers: &Peers, tcp: TcpStream) -> io::Result<(CallerKind, TlsStream<ReadAhead>)> {
     tune(&tcp, false)?;
     let start = LazyConfigAcceptor::new(Default::default(), ReadAhead::new(tcp)).await?;
-    let is_enrolment = start.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == ENROLMENT_ALPN));
+    let asks_for = |protocol| start.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == protocol));
+    let regions = peers.region_handler.lock().clone().filter(|_| asks_for(REGION_ALPN));
     let credentials = peers.identity().credentials();
-    let config = if is_enrolment { &credentials.enrolment_server } else { &credentials.server };
-    Ok((is_enrolment, TlsStream::Server(start.into_stream(config.clone()).await?)))
+    let (kind, config) = match regions.and_then(|handler| Some((handler.key()?, handler))) {
+        Some((key, handler)) => (CallerKind::Region(handler), key.server.clone()),
+        None if asks_for(ENROLMENT_ALPN) => (CallerKind::Enrolling, credentials.enrolment_server.clone()),
+        None => (CallerKind::Node, credentials.server.clone()),
+    };
+    Ok((kind, TlsStream::Server(start.into_stream(config).await?)))
 }
 
 async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, mut stream: TlsStream<ReadAhead>) {

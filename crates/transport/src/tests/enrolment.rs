@@ -82,3 +82,29 @@ async fn a_removed_node_loses_its_connection_and_gets_no_other() {
     let refusal = one.ask(N2, b"hello").await.unwrap_err().to_string();
     assert!(refusal.contains("n1 was removed"), "{refusal}");
 }
+
+/// Answers with the hash of the caller's key.
+struct WhichKey(Arc<crate::region::RegionKey>);
+
+#[async_trait::async_trait]
+impl crate::region::RegionHandler for WhichKey {
+    fn key(&self) -> Option<Arc<crate::region::RegionKey>> {
+        Some(self.0.clone())
+    }
+
+    async fn call(&self, caller: quorate_model::roster::Fingerprint, _: Bytes) -> Bytes {
+        caller.to_vec().into()
+    }
+}
+
+#[tokio::test]
+async fn regions_know_each_other_by_their_own_keys() {
+    use crate::region::RegionKey;
+    let (_, two, _dir) = pair().await;
+    let [east, west] = [(); 2].map(|()| Arc::new(RegionKey::load(&RegionKey::generate().unwrap()).unwrap()));
+    let call = async |theirs| west.call(two.address.parse().unwrap(), theirs, b"", LONG).await;
+    assert!(call(east.hash).await.is_err(), "a cluster without regions");
+    two.peers.register_regions(Arc::new(WhichKey(east.clone())));
+    assert_eq!(call(east.hash).await.unwrap(), west.hash.to_vec());
+    assert!(matches!(call(west.hash).await, Err(EnrolmentError::OtherAuthority)));
+}
