@@ -20,3 +20,11 @@ pub const STEPS_ONCE: &str =
     "steps-once: orders older than the promise and steps of a replaced coordinator have no effect";
 pub const EVENTUAL_RECOVERY: &str =
     "eventual-recovery: without further faults the database becomes stable and open";
+pub const ONE_OWNER: &str =
+    "one-owner: two regions serve only after a forced failover, and never in one generation";
+pub const SURPLUS_IS_KEPT: &str =
+    "surplus-is-kept: a planned switch loses no commit, and what a forced one loses is kept";
+pub const RETURNS_CLOSED: &str =
+    "returns-closed: after an outage a region does not serve in a generation that has ended";
+pub const OWNERSHIP_SETTLES: &str =
+    "ownership-settles: once the link is up, one region owns and the other follows";

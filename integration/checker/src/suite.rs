@@ -4,6 +4,7 @@ use crate::decisions::{self, Decisions};
 use crate::leases::{self, LeasesModel, rules};
 use crate::prologue;
 use crate::property;
+use crate::regions::{self, RegionBounds, RegionsModel};
 use crate::run::{SearchEnd, SearchLimits, SearchResult, run};
 use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel, invariants};
 use quorate_model::ReplicaId;
@@ -21,10 +22,12 @@ const HEAL_LAST_COPY_ONE_IN: u64 = 5;
 const TESTED_END: SearchEnd = SearchEnd::States(20_000_000);
 
 const LEASES: &str = "leases";
+const REGIONS: &str = "regions";
 const LAST_COPY: &str = "the last copy";
 
 /// The smaller models, which `make test` checks.
-pub const QUICK_MODELS: [&str; 5] = ["failover", "voters change", "late orders", "switchover", LAST_COPY];
+pub const QUICK_MODELS: [&str; 6] =
+    ["failover", "voters change", "late orders", "switchover", LAST_COPY, REGIONS];
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -264,6 +267,11 @@ fn of_leases(size: BoundSize) -> leases::LeaseBounds {
     }
 }
 
+fn of_regions(size: BoundSize) -> RegionBounds {
+    let more = size as u8;
+    RegionBounds { writes: 2, switches: 2 + more, forces: 2 + more, outages: 1 + more }
+}
+
 fn describe_bounds(b: &WriteBounds) -> String {
     let mut words = vec![
         format!("{} copies", 1 + b.voters + b.learners),
@@ -322,6 +330,17 @@ pub fn checks(
         let outcome = run(LeasesModel { bounds, rules: rules::DAEMON }, limits);
         let (properties, healed) = (vec![property::FRESH_READS, property::STABLE_READS], 0);
         let check = ModelResult { name: LEASES, bound, properties, outcome, healed };
+        ended(&check);
+        checks.push(check);
+    }
+    if wanted(REGIONS) {
+        let bounds @ RegionBounds { writes, switches, forces, outages } = of_regions(size);
+        let bound =
+            format!("{writes} writes, {switches} switches, {forces} forced failovers, {outages} outages");
+        let model = RegionsModel { bounds, rules: regions::rules::DAEMON };
+        let properties = stateright::Model::properties(&model).iter().map(|property| property.name).collect();
+        let outcome = run(model, limits);
+        let check = ModelResult { name: REGIONS, bound, properties, healed: outcome.unique as u64, outcome };
         ended(&check);
         checks.push(check);
     }
@@ -399,5 +418,12 @@ pub fn check_mutants(wanted: impl Fn(&str) -> bool) -> Vec<MutantResult> {
         prologue_steps: 0,
         outcome: run(LeasesModel { bounds: of_leases(BoundSize::Small), rules: *rules }, limits),
     });
-    of_writes.chain(of_leases).collect()
+    let of_regions =
+        regions::rules::MUTANTS.iter().filter(|rules| wanted(rules.name)).map(|rules| MutantResult {
+            mutant: rules.name,
+            model: REGIONS,
+            prologue_steps: 0,
+            outcome: run(RegionsModel { bounds: of_regions(BoundSize::Small), rules: *rules }, limits),
+        });
+    of_writes.chain(of_leases).chain(of_regions).collect()
 }

@@ -1,5 +1,7 @@
 //! The clusters that this one is paired with. Since 0.9.
 
+pub mod ownership;
+
 use crate::roster::Fingerprint;
 use crate::{ClusterId, Extensible};
 use serde::{Deserialize, Serialize};
