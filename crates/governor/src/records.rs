@@ -54,6 +54,8 @@ pub struct Usage {
     pub busy: BTreeSet<u32>,
     pub runnable: usize,
     pub session_millicores: u64,
+    /// Those that have done more than log in, and are worth moving to their cgroup.
+    pub have_worked: BTreeSet<u32>,
     /// Autovacuum workers, and WAL senders that copy the database to a new replica.
     pub helpers: BTreeMap<u32, ProcessRole>,
     /// The bytes of each session, by its backend.

@@ -187,7 +187,8 @@ fn place(groups: &mut CpuGroups, board: &Board, shares: &Shares, all: &[Judged])
         postmasters.extend(
             usage.postmaster.map(|pid| (pid, if tenant.is_learner { CpuGroup::Background } else { system })),
         );
-        exceptions.extend(usage.backends.keys().map(|pid| (*pid, sessions)));
+        let working = usage.have_worked.iter().filter(|pid| usage.backends.contains_key(pid));
+        exceptions.extend(working.map(|pid| (*pid, sessions)));
         exceptions.extend(usage.helpers.iter().map(|(pid, role)| {
             (
                 *pid,

@@ -4,12 +4,14 @@ use super::queries::{GateQueries, GateQueryError};
 use super::{Gate, OpenGate};
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
-use quorate_model::SqlError;
+use quorate_model::{SqlError, Term};
 use quorate_throttle::{ThrottleError, Verdict, cgroup, process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
+
+const MOVES_PER_SECOND: u64 = 20;
 
 pub fn throttled(verdict: &Verdict) -> SqlError {
     let ThrottleError { sqlstate, message, detail, hint } = verdict.error();
@@ -76,15 +78,22 @@ impl Gate {
     pub(crate) fn limit_backend(&self, pid: i32) {
         self.backends.lock().insert(pid.unsigned_abs());
         self.backend_added.notify_one();
-        self.limit_process(pid.unsigned_abs());
+        // While the kernel moves a process, nothing on the machine can fork or exit, and a move waits for starved processes
+        // that do. So the governor moves a backend once it is busy, unless a quota needs it sooner and logins are few.
+        let (allowance, now) = (&self.allowance, quorate_clock::boot_now());
+        self.backend_starts.set_rate(Some(MOVES_PER_SECOND));
+        self.backend_starts.charge(1, now);
+        let has_quota = allowance.limit(Term::CpuMax).or(allowance.budget(Term::CpuMax)).is_some();
+        self.limit_process(pid.unsigned_abs(), has_quota && self.backend_starts.debt(now).is_none());
     }
 
     /// Limits a process's memory at once, and its CPUs a moment later. The governor tries again, and reports a failure.
-    pub fn limit_process(&self, pid: u32) {
+    pub fn limit_process(&self, pid: u32, joins_group: bool) {
         if let Some((bytes, _)) = self.allowance.memory_limit() {
             let _ = process::limit_memory(pid, Some(bytes));
         }
         match self.cpu_treatment.lock().clone() {
+            CpuTreatment::Group(_) if !joins_group => {}
             CpuTreatment::Group(group) => {
                 drop(tokio::task::spawn_blocking(move || cgroup::join(&group, pid)))
             }

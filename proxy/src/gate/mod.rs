@@ -142,6 +142,7 @@ pub struct Gate {
     /// The tenant's backends. The governor removes those that have ended.
     backends: Mutex<std::collections::BTreeSet<u32>>,
     pub backend_added: Notify,
+    backend_starts: quorate_throttle::RateBudget,
     census: tokio::sync::Mutex<census::Census>,
     /// Of all its server's databases, if this gate counts for the server.
     server_census: tokio::sync::Mutex<census::Census>,
@@ -194,6 +195,7 @@ impl Gate {
             cpu_treatment: Mutex::new(CpuTreatment::Nicer(0)),
             backends: Mutex::default(),
             backend_added: Notify::new(),
+            backend_starts: quorate_throttle::RateBudget::new(1_000),
             census: tokio::sync::Mutex::default(),
             server_census: tokio::sync::Mutex::default(),
             opened,

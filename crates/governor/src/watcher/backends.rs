@@ -191,6 +191,7 @@ impl BackendWatch {
             (usage.cpu_ms, usage.read_bytes, usage.wal_bytes) =
                 (usage.cpu_ms + cpu.spent_ms, usage.read_bytes + read, usage.wal_bytes + log);
             (usage.busy, usage.runnable, usage.helpers) = (cpu.busy, cpu.runnable, cpu.helpers);
+            usage.have_worked = cpu.have_worked;
             usage.session_millicores = per_second(cpu.sessions_ms);
             let rates = [
                 (Resource::Cpu, cpu.spent_ms),

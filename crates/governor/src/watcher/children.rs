@@ -68,7 +68,7 @@ impl ChildWatch {
                 && sessions.contains(&leader)
             {
                 if !known.contains_key(&pid) {
-                    gate.limit_process(pid);
+                    gate.limit_process(pid, true);
                 }
                 backends.insert(pid, leader);
                 self.saw_worker = Some(Instant::now());

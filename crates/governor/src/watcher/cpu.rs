@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A process that is not the tenant's and uses this much between two samples may be a vacuum or a base backup.
 const NOTABLE_MS: u64 = 50;
+/// More than a login takes.
+const WORKED_MS: u64 = 30;
 
 #[derive(Debug, Default)]
 pub struct CpuMeter {
@@ -24,6 +26,7 @@ pub struct CpuSample {
     /// Of the tenant's processes.
     pub busy: BTreeSet<u32>,
     pub runnable: usize,
+    pub have_worked: BTreeSet<u32>,
     pub helpers: BTreeMap<u32, ProcessRole>,
 }
 
@@ -43,6 +46,7 @@ impl CpuMeter {
             sample.each_ms.insert(pid, ms);
             if is_tenants(pid) {
                 sample.busy.extend((ms > 0 || now.is_runnable).then_some(pid));
+                sample.have_worked.extend((now.cpu_ms >= WORKED_MS).then_some(pid));
                 sample.runnable += usize::from(now.is_runnable);
                 continue;
             }

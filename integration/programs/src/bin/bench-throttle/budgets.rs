@@ -98,7 +98,7 @@ pub async fn measure(cluster: &Cluster, setup: &Setup, time: Duration) -> anyhow
         let mut rows = admin.rows("SHOW THROTTLE").await?;
         rows.retain(|row| {
             row.text("resource").is_ok_and(|name| name == "budget-storage")
-                && row.text("mode").is_ok_and(|mode| mode != "none")
+                && row.text("mode").is_ok_and(|mode| mode == "no-insert-update")
         });
         Ok(if rows.len() == names.len() { Ok(()) } else { Err(rows.len()) })
     })
