@@ -61,8 +61,11 @@ fn name(groups: &CpuGroups) -> String {
 }
 
 async fn keep(board: Arc<Board>, mut keeper: ShareKeeper) {
+    if !board.config.shares {
+        return;
+    }
     let mut has_begun = false;
-    while board.config.shares {
+    loop {
         tokio::time::sleep(PACE).await;
         has_begun |= board.attention().is_shared;
         if has_begun {

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 /// Nodes repeat their reports well within this time.
 const LIFETIME_MS: u64 = 12_000;
 
+type ByDatabase<T> = BTreeMap<(ServerId, DatabaseId), T>;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PrimaryUse {
@@ -30,14 +32,11 @@ pub struct UseReport {
 #[derive(Clone, Debug, Default)]
 pub struct Siblings {
     /// With the time of the report. A size stays while its database exists, even if its node is lost.
-    primaries: BTreeMap<(ServerId, DatabaseId), (PrimaryUse, u64)>,
-    sessions: BTreeMap<NodeId, (BTreeMap<(ServerId, DatabaseId), u64>, u64)>,
+    primaries: ByDatabase<(PrimaryUse, u64)>,
+    sessions: BTreeMap<NodeId, (ByDatabase<u64>, u64)>,
 }
 
-fn of_server<T>(
-    all: &BTreeMap<(ServerId, DatabaseId), T>,
-    server: ServerId,
-) -> impl Iterator<Item = (DatabaseId, &T)> {
+fn of_server<T>(all: &ByDatabase<T>, server: ServerId) -> impl Iterator<Item = (DatabaseId, &T)> {
     all.range((server, DatabaseId(0))..=(server, DatabaseId(u64::MAX)))
         .map(|((_, database), of)| (*database, of))
 }

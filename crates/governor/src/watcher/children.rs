@@ -4,7 +4,7 @@ use super::{PACE, WatchRound, Watched};
 use crate::machine;
 use quorate_reconfig_agent::instance::PostmasterState;
 use quorate_throttle::process::{self, ProcessRole};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -51,14 +51,16 @@ impl ChildWatch {
     /// Returns the pause until the next step.
     fn step(&mut self, watched: &Watched, round: &WatchRound, postmaster: Option<u32>) -> Duration {
         let (began, gate) = (std::time::Instant::now(), &round.gate);
-        let mut sessions = gate.backends();
+        let sessions = gate.backends();
         let children = postmaster.filter(|_| !sessions.is_empty()).map(process::children).unwrap_or_default();
         // The kernel's list may skip a child while another one ends.
         let has_ended = |pid: u32| {
             !children.contains(&pid)
                 && process::times(pid).is_none_or(|times| Some(times.parent) != postmaster)
         };
-        sessions.extract_if(.., |pid| has_ended(*pid)).for_each(|pid| gate.forget_backend(pid));
+        let (ended, sessions): (BTreeSet<u32>, BTreeSet<u32>) =
+            sessions.into_iter().partition(|pid| has_ended(*pid));
+        ended.into_iter().for_each(|pid| gate.forget_backend(pid));
         let mut backends = BTreeMap::from_iter(sessions.iter().map(|pid| (*pid, *pid)));
         let known = std::mem::take(&mut self.roles);
         for pid in children.into_iter().filter(|pid| !sessions.contains(pid)) {
