@@ -43,8 +43,8 @@ pub async fn equal_shares(tenant: &Tenant<'_>, more: &Endpoint) -> anyhow::Resul
     };
     let (of_demo, of_other) = ([&tenant.ports[0], more], [&other]);
     tokio::select! {
-        failed = hogs(&of_demo, 3 * cpus) => failed,
-        failed = hogs(&of_other, cpus) => failed,
+        failed = hogs(&of_demo, 6 * cpus) => failed,
+        failed = hogs(&of_other, 2 * cpus) => failed,
         measured = measure => measured,
     }
 }
