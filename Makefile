@@ -32,7 +32,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos bench-throttle bench-backup bench-large restores
+.PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo restores
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -49,7 +49,7 @@ build: ## compile the daemon
 packages: $(if $(QUORATE_BIN),,build) ## a .deb and an .rpm in target/packages (QUORATE_BIN=FILE: of that daemon, without a build)
 	@packages/build $(or $(QUORATE_BIN),$(QUORATE)) $(CARGO_TARGET_DIR)/packages
 
-demo: $(if $(RELEASE),build) ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh'; RELEASE=1: with the release build)
+demo: $(if $(RELEASE),build) ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh', ARGS='--regions 2'; RELEASE=1: with the release build)
 ifeq ($(RELEASE)$(QUORATE_BIN),)
 	@[ -x $(CARGO_TARGET_DIR)/demo/quorate ] || echo "The first build takes 7 to 12 minutes on two cores; later starts take seconds."
 	@echo "Only the code that serves queries and commits is optimised. For benchmarks, use make demo RELEASE=1."
@@ -120,7 +120,7 @@ restores: ## failovers, switchovers and moves under load, then N restores to ran
 	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
 		QUORATE_TEST_SIZE=full $(CARGO) test -p quorate-integration --test promises -- --nocapture --include-ignored backups::churn
 
-chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to integration/benchmarks)
+chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
 	@scripts/setup --build-only --containers
 	$(CARGO) build --workspace --bin chaos $(if $(QUORATE_BIN),,--bin quorate)
 	$(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
@@ -170,3 +170,8 @@ bench-large: ## a report: 5 GB under writes through failures, also on slow machi
 	@scripts/setup --no-python --bench
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-large
 	$(CARGO_TARGET_DIR)/release/bench-large $(if $(N),--scale $(N),--document integration/benchmarks/large.md) $(ARGS)
+
+bench-geo: ## a report: a second region's lag, cost and switches, beside an asynchronous standby, to integration/benchmarks (T=3: seconds a run, only shown)
+	@scripts/setup --no-python
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-geo
+	$(CARGO_TARGET_DIR)/release/bench-geo $(if $(T),--seconds $(T),--document integration/benchmarks/geo.md) $(ARGS)

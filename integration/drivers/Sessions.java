@@ -102,8 +102,9 @@ public class Sessions {
 
     public static void main(String[] arguments) throws Exception {
         URI given = new URI(arguments[0]);
-        String url = "jdbc:postgresql://" + given.getHost() + ":" + given.getPort() + given.getPath();
-        String[] login = given.getUserInfo().split(":");
+        String[] authority = given.getAuthority().split("@");
+        String url = "jdbc:postgresql://" + authority[1] + given.getPath();
+        String[] login = authority[0].split(":");
         List<Thread> threads = new ArrayList<>();
         for (int i = 0; i < SESSIONS; i++) {
             int number = i;

@@ -33,6 +33,8 @@ pub struct ClusterOptions {
     pub links: bool,
     /// Of each link, in each direction.
     pub link_delay: Duration,
+    /// Instead, another region reaches the nodes through such links.
+    pub region_links: bool,
     /// Enables [`Cluster::slow_flushes`].
     pub slow_flushes: bool,
     /// Keys of every node's file with their values. Unlike [`Cluster::configure`], they cost no restart.
@@ -61,6 +63,7 @@ impl Default for ClusterOptions {
             nodes: 4,
             links: false,
             link_delay: Duration::ZERO,
+            region_links: false,
             slow_flushes: false,
             settings: Vec::new(),
             failpoints: false,
@@ -150,7 +153,7 @@ impl Cluster {
         if self.options.disks {
             self.disks = self.mount_disks()?;
         }
-        if self.options.links || !self.options.settings.is_empty() {
+        if self.options.links || self.options.region_links || !self.options.settings.is_empty() {
             self.prepare_files().await?;
         }
         self.start_demo().await
@@ -167,6 +170,8 @@ impl Cluster {
             (1..=self.options.nodes).map(|n| format!("n{n}")).zip(peer..).collect();
         if self.options.links {
             self.links = Some(Links::start(&peers, self.options.link_delay).await?);
+        } else if self.options.region_links {
+            self.links = Some(Links::from_region(&peers, self.options.link_delay).await?);
         }
         for (name, _) in &peers {
             let config = self.demo_dir().join(name).join("node.toml");

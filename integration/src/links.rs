@@ -27,6 +27,9 @@ const CHUNKS_IN_FLIGHT: usize = 64;
 const DATAGRAM_BYTES: usize = 4 * 1024;
 const PORT_TRIES: u32 = 100;
 
+/// The far end of the links of [`Links::from_region`].
+pub const OTHER_REGION: &str = "other region";
+
 /// From one node to another, by name.
 pub type DirectedLink = (String, String);
 
@@ -42,6 +45,10 @@ struct Switch {
 }
 
 impl Switch {
+    fn new(delay: Duration) -> Arc<Switch> {
+        Arc::new(Switch { is_cut: watch::Sender::new(false), delay, passed: 0.into(), lost: 0.into() })
+    }
+
     /// Waits until the link is not cut.
     async fn wait_uncut(&self) {
         // The sender lives in `self`, so the wait cannot fail.
@@ -69,9 +76,7 @@ impl Links {
         let mut links = Links { switches: BTreeMap::new(), ports: BTreeMap::new(), _relays: JoinSet::new() };
         for (from, _) in nodes {
             for (to, _) in nodes.iter().filter(|(to, _)| to != from) {
-                let switch =
-                    Switch { is_cut: watch::Sender::new(false), delay, passed: 0.into(), lost: 0.into() };
-                links.switches.insert((from.clone(), to.clone()), Arc::new(switch));
+                links.switches.insert((from.clone(), to.clone()), Switch::new(delay));
             }
         }
         for ((from, to), there) in &links.switches {
@@ -86,9 +91,36 @@ impl Links {
         Ok(links)
     }
 
+    /// Relays by which a machine of another region reaches these nodes.
+    pub async fn from_region(nodes: &[(String, u16)], delay: Duration) -> anyhow::Result<Links> {
+        let mut links = Links { switches: BTreeMap::new(), ports: BTreeMap::new(), _relays: JoinSet::new() };
+        for (name, port) in nodes {
+            let (way, switch, (tcp, _)) =
+                ((OTHER_REGION.to_owned(), name.clone()), Switch::new(delay), bind().await?);
+            links.ports.insert(way.clone(), tcp.local_addr()?.port());
+            links.switches.insert(way, switch.clone());
+            links._relays.spawn(streams(
+                tcp,
+                SocketAddrV4::new(Ipv4Addr::LOCALHOST, *port),
+                switch.clone(),
+                switch,
+            ));
+        }
+        Ok(links)
+    }
+
+    /// The port of a node's relay of [`Links::from_region`].
+    pub fn region_port(&self, node: &str) -> Option<u16> {
+        self.ports.get(&(OTHER_REGION.to_owned(), node.to_owned())).copied()
+    }
+
     /// Makes a node's configuration name the relays instead of the other nodes.
     pub fn reroute(&self, node: &str, config: &Path) -> anyhow::Result<()> {
         let mut table: toml::Table = std::fs::read_to_string(config)?.parse()?;
+        if let Some(port) = self.region_port(node) {
+            table.insert("region_advertise".to_owned(), format!("127.0.0.1:{port}").into());
+            return Ok(std::fs::write(config, toml::to_string_pretty(&table)?)?);
+        }
         let peers = table.get_mut("peers").and_then(toml::Value::as_array_mut).context("no peers")?;
         for peer in peers {
             let name = peer.get("name").and_then(toml::Value::as_str).context("a peer without a name")?;

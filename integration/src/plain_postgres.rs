@@ -34,7 +34,7 @@ impl PlainCluster {
     pub async fn start_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
         let cluster = PlainCluster::alone_in(parent, settings)?;
         for standby in STANDBYS {
-            cluster.make_standby(standby)?;
+            cluster.make_standby(standby, cluster.port)?;
         }
         cluster.sql("postgres", "ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (s1, s2)'")?;
         cluster.sql("postgres", "SELECT pg_reload_conf()")?;
@@ -140,7 +140,9 @@ impl PlainCluster {
         Ok(())
     }
 
-    fn make_standby(&self, name: &str) -> anyhow::Result<()> {
+    /// It reaches the primary at the port `upstream`. Returns the port of its own socket.
+    pub fn make_standby(&self, name: &str, upstream: u16) -> anyhow::Result<u16> {
+        let port = self.port + 1 + STANDBYS.iter().take_while(|other| **other != name).count() as u16;
         let data = self.data(name);
         let mut backup = self.as_account("pg_basebackup")?;
         backup.args([
@@ -160,15 +162,11 @@ impl PlainCluster {
         run(backup.arg("-h").arg(&self.directory).arg("-D").arg(&data))?;
         // Replication uses TCP, as between machines.
         let config = format!(
-            "listen_addresses = ''\nport = {}\nprimary_slot_name = '{name}'\nprimary_conninfo = 'host=127.0.0.1 port={} user=quorate password=quorate sslmode=disable application_name={name}'\n",
-            self.port
-                + 1
-                + STANDBYS.iter().position(|s| *s == name).map_or(0, |i| u16::try_from(i).unwrap_or(0)),
-            self.port
+            "listen_addresses = ''\nport = {port}\nprimary_slot_name = '{name}'\nprimary_conninfo = 'host=127.0.0.1 port={upstream} user=quorate password=quorate sslmode=disable application_name={name}'\n"
         );
         self.append(&data.join("postgresql.conf"), &config)?;
         self.append(&data.join("standby.signal"), "")?;
-        self.start_instance(name)
+        self.start_instance(name).map(|()| port)
     }
 
     pub fn start_instance(&self, name: &str) -> anyhow::Result<()> {

@@ -129,3 +129,18 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertname="QuorateBackupsFail",alertstate="firing"})', eval_time: 29m }
       - { expr: 'count(ALERTS{alertname="QuorateBackupsFail",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_geo_lag_seconds{job="east",server="s",database="d",role="owner"}', values: 0x30 60+60x30 }
+      - { series: 'quorate_geo_lag_seconds{job="west",server="s",database="d",role="follower",instance="1"}', values: 900x61 }
+      - { series: 'quorate_geo_lag_seconds{job="west",server="s",database="d",role="follower",instance="2"}', values: 0x30 60+60x30 }
+      - { series: 'quorate_geo_lag_seconds{job="west",server="s",database="d",role="follower",instance="3"}', values: 0x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateGeoBehind",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateGeoBehind",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 2 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_geo_copies{job="q",server="s",database="d"}', values: 2x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateGeoCopiesMissing",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateGeoCopiesMissing",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }

@@ -116,6 +116,22 @@ groups:
         annotations:
           summary: "A replica of {{ $labels.server }}.{{ $labels.database }} needs longer than recovery_time to replay its WAL"
           action: "SHOW REPLICAS"
+      - alert: QuorateGeoBehind
+        expr: >-
+          max by (job, server, database) (quorate_geo_lag_seconds{role="owner"}) > 60
+          or quantile by (job, server, database) (0.5, quorate_geo_lag_seconds{role="follower"}) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A failover of {{ $labels.server }}.{{ $labels.database }} to its other region would lose over a minute"
+          action: "SHOW GEO"
+      - alert: QuorateGeoCopiesMissing
+        expr: max by (job, server, database) (quorate_geo_copies) < 2
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} has fewer than two copies in its other region"
+          action: "SHOW GEO"
       - alert: QuorateArchiveBehind
         expr: max by (job) (quorate_archive_lag_seconds) > 300
         for: 5m

@@ -36,6 +36,7 @@ pub struct CancelRegistry {
     peers: Arc<dyn ProxyPeers>,
     gates: Arc<Gates>,
     keys: Mutex<HashMap<(i32, u32), Registered>>,
+    other_region: std::sync::OnceLock<Arc<dyn crate::neighbours::OtherRegion>>,
 }
 
 struct Registered {
@@ -68,7 +69,12 @@ fn node_part(node: NodeId) -> u32 {
 
 impl CancelRegistry {
     pub fn new(peers: Arc<dyn ProxyPeers>, gates: Arc<Gates>) -> Arc<CancelRegistry> {
-        Arc::new(CancelRegistry { peers, gates, keys: Mutex::default() })
+        Arc::new(CancelRegistry { peers, gates, keys: Mutex::default(), other_region: Default::default() })
+    }
+
+    /// It is set once the link runs.
+    pub fn other_region(&self) -> &std::sync::OnceLock<Arc<dyn crate::neighbours::OtherRegion>> {
+        &self.other_region
     }
 
     /// Creates a key; `long` if the client's protocol version allows it.
@@ -165,7 +171,10 @@ impl CancelRegistry {
                 pid: backend.pid,
                 secret: backend.secret,
             };
-            self.forward(backend.node, &question).await;
+            match self.other_region.get().filter(|_| backend.node == NodeId::OTHER_REGION) {
+                Some(region) => drop(region.ask(question).await),
+                None => drop(self.forward(backend.node, &question).await),
+            }
         }
     }
 

@@ -82,6 +82,23 @@ impl SessionControl {
         let _ = self.0.server_agent.set(agent);
     }
 
+    /// Later calls are ignored.
+    pub fn set_other_region(&self, region: Arc<dyn crate::OtherRegion>) {
+        let _ = self.0.cancels.other_region().set(region);
+    }
+
+    /// For a session that has entered in another region: asks the gate on a node of this one.
+    pub async fn ask_gate(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
+        self.0.ask(node, question).await
+    }
+
+    /// Likewise: makes it count against the database's limits until the result is dropped.
+    pub fn count_session(&self, database: DatabaseId) -> impl Send + use<> {
+        let session = self.0.gates.sessions.begin(database);
+        session.admitted();
+        session
+    }
+
     /// Returns the password of one superuser session through this node's client port.
     pub fn issue_ticket(&self, database: DatabaseId, operator: &str) -> String {
         self.0.tickets.issue(database, operator)

@@ -56,9 +56,10 @@ pub use gate::{
 };
 pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;
-pub use neighbours::ProxyPeers;
+pub use neighbours::{OtherRegion, ProxyPeers};
 pub use pool::PoolRow;
 pub use quorate_sql as sql;
+pub use rpc::{ProxyRequest, ProxyResponse};
 pub use server_agent::{ServerAgent, ServerAnswer};
 pub use session::commit_outcome::LOST_ANSWERS;
 pub use session::tickets::TICKET_LIFE;

@@ -25,3 +25,14 @@ impl ProxyPeers for Peers {
         self.retire_shared(node);
     }
 }
+
+/// The gates of the databases that another region owns.
+#[async_trait]
+pub trait OtherRegion: Send + Sync + 'static {
+    /// The error says why there is no answer.
+    async fn ask(&self, question: crate::rpc::ProxyRequest) -> Result<crate::rpc::ProxyResponse, String>;
+    async fn open_gate(
+        &self,
+        hello: crate::codec::gate_message::GateHandshake,
+    ) -> Result<quorate_transport::PeerStream, String>;
+}

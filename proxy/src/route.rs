@@ -8,6 +8,9 @@ use quorate_model::{
 /// Logins that the daemon keeps for itself.
 pub use quorate_model::map::RESERVED_LOGINS;
 
+/// In the place of a phase: its region waits for the other one.
+pub const CLOSED: &str = "closed";
+
 /// The database that a client asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
@@ -32,13 +35,21 @@ pub enum RouteError {
     /// It is made at the first login.
     #[error("database \"{SERVER_DATABASE}\" does not exist")]
     NotYetMade { server: ServerId, user: String },
+    /// `is_coming`: this region gets a copy in a moment.
+    #[error("database \"{asked}\" is only in region \"{region}\"")]
+    Elsewhere { asked: String, region: String, is_coming: bool },
     #[error("role \"{0}\" is reserved")]
     Reserved(String),
 }
 
 impl RouteError {
     pub fn reply(&self) -> SqlError {
-        let code = if matches!(self, RouteError::Reserved(_)) { "28000" } else { "3D000" };
+        let code = match self {
+            RouteError::Reserved(_) => "28000",
+            // Drivers then try their next host.
+            RouteError::Elsewhere { .. } => SqlError::UNAVAILABLE,
+            _ => "3D000",
+        };
         let reply = SqlError::new(code, self.to_string()).fatal();
         match self {
             RouteError::Unknown { server: Some(server), .. } => {
@@ -54,6 +65,7 @@ impl RouteError {
                 .detail("Several logical servers have a database of that name.")
                 .hint(format!("Say which one: connect as user \"{user}@SERVER\", or to database \"SERVER.{name}\".")),
             RouteError::NotYetMade { .. } => reply.hint("A server gets it once every node runs release 0.7 or later."),
+            RouteError::Elsewhere { .. } => reply.hint("It has no copies here. Connect to a node of that region."),
             RouteError::Reserved(_) => reply.hint("Connect as the login of your logical server."),
         }
     }
@@ -97,6 +109,10 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         (by_user, by_name) => by_user.or(by_name).or(host),
     };
     let ambiguous = || RouteError::Ambiguous { name: name.to_owned(), user: user.to_owned() };
+    let elsewhere = |server: Option<&str>| {
+        let (region, is_coming) = map.is_elsewhere(server, name)?;
+        Some(RouteError::Elsewhere { asked: asked.to_owned(), region: region.to_owned(), is_coming })
+    };
     let is_admin = |server: ServerId| map.servers.get(&server).is_some_and(|server| server.admin == user);
     let database = match named {
         _ if name == SERVER_DATABASE => {
@@ -108,9 +124,12 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
             let server =
                 server.ok_or_else(|| if map.servers.is_empty() { unknown(None) } else { ambiguous() })?;
             let not_yet = || RouteError::NotYetMade { server: server.id, user: user.to_owned() };
-            map.database_named(&server.name, name).ok_or_else(not_yet)?
+            map.database_named(&server.name, name)
+                .ok_or_else(|| elsewhere(Some(&server.name)).unwrap_or_else(not_yet))?
         }
-        Some(server) => map.database_named(server, name).ok_or_else(|| unknown(Some(server)))?,
+        Some(server) => map
+            .database_named(server, name)
+            .ok_or_else(|| elsewhere(named).unwrap_or_else(|| unknown(named)))?,
         None => {
             // Tenants choose the names of their roles and databases, which must not divert another's clients.
             let rank = |database: &&Database| {
@@ -119,7 +138,7 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
                 (is_admin(database.server) || by_operator && knows, by_operator, knows)
             };
             let mut all = map.databases_called(name).peekable();
-            all.peek().ok_or_else(|| unknown(None))?;
+            all.peek().ok_or_else(|| elsewhere(None).unwrap_or_else(|| unknown(None)))?;
             only_best(all, rank).ok_or_else(ambiguous)?
         }
     };
@@ -172,6 +191,13 @@ pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocati
     if database.phase == Phase::Dropping {
         return PrimaryLocation::Gone;
     }
+    if database.is_following() {
+        let (node, replica) = (NodeId::OTHER_REGION, ReplicaId::OTHER_REGION);
+        return PrimaryLocation::At { node, replica, epoch: database.epoch };
+    }
+    if map.is_closed(database) {
+        return PrimaryLocation::Nowhere(CLOSED);
+    }
     match database.primary().and_then(|replica| Some((replica, database.node_of(replica)?))) {
         Some((replica, node)) => PrimaryLocation::At { node, replica, epoch: database.epoch },
         None => PrimaryLocation::Nowhere(database.phase.name()),
@@ -180,7 +206,7 @@ pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocati
 
 /// The name of the database's phase, for errors.
 pub fn phase_of(map: &PartitionMap, database: DatabaseId) -> &'static str {
-    map.databases.get(&database).map_or("dropped", |d| d.phase.name())
+    map.databases.get(&database).map_or("dropped", |d| if map.is_closed(d) { CLOSED } else { d.phase.name() })
 }
 
 /// A primary, as the map knows it.

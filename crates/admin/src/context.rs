@@ -65,12 +65,8 @@ pub trait AdminContext: Send + Sync + 'static {
     ) -> Result<Option<String>, SqlError>;
     /// A new token with the addresses of some nodes. It is not valid until the map has it.
     fn generate_token(&self) -> JoinToken;
-    /// Returns the token with which another cluster becomes this region.
-    async fn invite_region(&self, name: &str, expires_ms: Option<u64>) -> Result<JoinToken, SqlError>;
-    /// Pairs with the cluster that has made the token.
-    async fn pair_region(&self, name: &str, token: &JoinToken) -> Result<(), SqlError>;
-    /// Calls each paired region.
-    async fn probe_regions(&self) -> BTreeMap<String, RegionProbe>;
+    /// `None` without a peer port.
+    fn geo(&self) -> Option<quorate_geo::Geo>;
     fn ring(&self) -> Vec<RingRow>;
     /// This node's pools for databases in transaction mode.
     fn pools(&self) -> Vec<PoolView>;
@@ -101,13 +97,6 @@ pub trait AdminContext: Send + Sync + 'static {
     fn scram_verifier(&self, password: &str) -> String;
     /// Unix milliseconds.
     fn now_ms(&self) -> u64;
-}
-
-#[derive(Clone, Debug)]
-pub enum RegionProbe {
-    Connected { version: String, took: std::time::Duration },
-    Refused(String),
-    Unreachable(String),
 }
 
 /// One database's pool on this node.

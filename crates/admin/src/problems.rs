@@ -68,6 +68,25 @@ pub fn of_archive(database: &Database, record: &ArchiveRecord) -> Option<(&'stat
     }
 }
 
+/// What is wrong with the copies of a database in the other region. That it is closed, its own row tells.
+pub fn of_geo(row: &quorate_geo::GeoRow) -> Option<Complaint> {
+    use quorate_geo::GeoState::*;
+    let severity = match row.state {
+        Streaming if row.role == "owner" && row.copies.is_some_and(|copies| copies < 3) => Severity::Note,
+        Streaming | Off | Closed | Switching => return None,
+        Seeding | Ending | Kept => Severity::Note,
+        Lagging | Failing => Severity::Degraded,
+    };
+    let lag = row.lag_ms.zip(row.lag_bytes).map(|(ms, bytes)| {
+        format!("a failover would lose {} s, {}", ms / 1_000, quorate_model::disk::Size(bytes))
+    });
+    Some(complaint(
+        severity,
+        row.state.name(),
+        Vec::from_iter(lag.into_iter().chain(row.detail.clone())).join("; "),
+    ))
+}
+
 /// A loss that no replica can repair.
 pub fn of_lost_rows(map: &PartitionMap, database: &Database) -> Option<String> {
     let (file, found_ms) = map.overwritten(database).next()?;
@@ -150,7 +169,8 @@ impl ClusterSurvey<'_> {
 
     /// The copies that a commit could reach now.
     pub fn working_copies(&self, database: &Database) -> usize {
-        database.current.members().filter(|replica| self.works(database, *replica)).count()
+        let counts = |replica: &ReplicaId| database.is_following() || database.current.contains(*replica);
+        database.copies().filter(counts).filter(|replica| self.works(database, *replica)).count()
     }
 
     fn works(&self, database: &Database, replica: ReplicaId) -> bool {
@@ -166,7 +186,23 @@ impl ClusterSurvey<'_> {
         let lost_rows =
             of_lost_rows(self.map, database).map(|detail| complaint(Severity::Critical, "damaged", detail));
         let (wraparound, damage) = (self.wraparound(database), lost_rows.or_else(|| self.damage(database)));
-        if matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Switching { .. }) {
+        if database.is_following() {
+            let is_short = self.working_copies(database) < database.copies as usize;
+            let short =
+                is_short.then(|| complaint(Severity::Degraded, "following", self.missing_copies(database)));
+            return short.or(doing.map(|doing| complaint(Severity::Note, "following", doing)));
+        }
+        if let Some(geo) = self.map.geo_of(database).filter(|geo| geo.is_closed()) {
+            return Some(complaint(
+                Severity::Critical,
+                "closed",
+                format!("an answer of region {}; see SHOW GEO", geo.region),
+            ));
+        }
+        if matches!(
+            database.phase,
+            Phase::Creating | Phase::Dropping | Phase::Switching { .. } | Phase::HandingOver { .. }
+        ) {
             let note = complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default());
             return damage.filter(|_| database.phase != Phase::Dropping).or(Some(note));
         }
@@ -321,8 +357,9 @@ impl ClusterSurvey<'_> {
     }
 
     fn missing_copies(&self, database: &Database) -> String {
-        let is_missing =
-            |id: &ReplicaId| !self.works(database, *id) || !database.current.members().any(|m| m == *id);
+        let is_missing = |id: &ReplicaId| {
+            !self.works(database, *id) || !(database.is_following() || database.current.contains(*id))
+        };
         let describe = |id: ReplicaId| {
             let (replica, name) = (database.replicas.get(&id)?, self.map.name_of(database.node_of(id)?));
             let what = match self.reports.get(&id).map(|report| &report.run) {

@@ -100,6 +100,10 @@ impl StatementContext {
         self.context.backups().ok_or_else(starting)
     }
 
+    pub fn geo(&self) -> Result<quorate_geo::Geo, SqlError> {
+        self.context.geo().ok_or_else(|| SqlError::unavailable("this node has no link to other regions"))
+    }
+
     /// The fleet as the nodes report it now.
     pub async fn layout<'m>(&self, map: &'m PartitionMap) -> Layout<'m> {
         Layout::of(map, &fleet::observe(self.context.as_ref(), map).await)

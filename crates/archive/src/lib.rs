@@ -7,7 +7,7 @@ pub mod archive;
 pub mod base;
 pub mod branch;
 pub mod catalogue;
-mod codec;
+pub mod codec;
 pub mod error;
 pub mod keys;
 pub mod log;
@@ -22,3 +22,4 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod timelines;
+pub mod upstream;

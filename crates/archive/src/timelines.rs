@@ -37,6 +37,11 @@ impl Timelines {
         ends.scan(Lsn(0), |start, (timeline, end)| Some((timeline, std::mem::replace(start, end)..end)))
     }
 
+    /// The next timeline, and where it begins.
+    pub fn after(&self, timeline: Timeline) -> Option<(Timeline, Lsn)> {
+        self.ranges().find(|(later, _)| *later > timeline).map(|(later, range)| (later, range.start))
+    }
+
     pub fn at(&self, lsn: Lsn) -> Timeline {
         self.left.get(self.left.partition_point(|(_, end)| *end <= lsn)).map_or(self.current, |left| left.0)
     }

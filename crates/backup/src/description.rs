@@ -65,7 +65,13 @@ impl OwnSettings {
     fn of(map: &PartitionMap, owner: SettingOwner<'_>) -> OwnSettings {
         let own = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(owner, setting)?));
         OwnSettings {
-            settings: owner.scope().settings().filter_map(own).collect(),
+            // A restored server is another one than that which the other region follows.
+            settings: owner
+                .scope()
+                .settings()
+                .filter(|setting| **setting != quorate_model::settings::GEO)
+                .filter_map(own)
+                .collect(),
             parameters: map.own_parameters(owner),
         }
     }

@@ -24,6 +24,7 @@ pub mod restore_plan;
 mod restoring;
 mod schedule;
 mod service;
+mod sharing;
 mod shipper;
 mod sources;
 mod summary;
@@ -33,6 +34,7 @@ pub use context::BackupParts;
 pub use description::{DatabaseDescription, InheritedSettings, OwnSettings};
 pub use requests::Backups;
 pub use schedule::{USUAL_COPY_RATE, USUAL_REPLAY_RATE};
+pub use sharing::SharedArchive;
 pub use sources::{ArchiveSource, FoundRestore, SourceBranch, SourceError};
 pub use summary::{RestoreWindow, windows};
 

@@ -22,7 +22,7 @@ const RESERVE_BYTES: u64 = 20 << 30;
 /// The record, while this replica is a part of a database that is in service.
 fn served<'m>(map: &'m PartitionMap, instance: &Instance) -> Option<&'m Database> {
     let database = map.databases.get(&instance.database())?;
-    let is_served = !matches!(database.phase, Phase::Creating | Phase::Dropping);
+    let is_served = !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following);
     (is_served && database.copies().any(|replica| replica == instance.replica())).then_some(database)
 }
 

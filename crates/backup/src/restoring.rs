@@ -10,7 +10,7 @@ use quorate_archive::restore::{Restore, RestoreProgress};
 use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, RequestedJobKind, RestoreSpec};
-use quorate_model::disk::{Size, replica_disk};
+use quorate_model::disk::Size;
 use quorate_model::{BackupCommand, DatabaseId, Lsn, ReplicaId};
 use quorate_reconfig_agent::agent::Restorer;
 use quorate_reconfig_agent::instance::ArchivedCopy;
@@ -189,12 +189,8 @@ impl CopyState {
 
     /// The standby may receive all of the log before it replays any.
     fn check_room(&self, needed: u64) -> ArchiveResult<()> {
-        let (disks, percent) = (
-            self.node.parts.disks.reports(),
-            self.end.map_or(PROOF_RESERVE_PERCENT, |_| RESTORE_RESERVE_PERCENT),
-        );
-        let disk = replica_disk(&disks).filter(|disk| disk.total_bytes > 0);
-        match disk.map(|disk| disk.free_bytes.saturating_sub(disk.total_bytes / 100 * percent)) {
+        let percent = self.end.map_or(PROOF_RESERVE_PERCENT, |_| RESTORE_RESERVE_PERCENT);
+        match crate::Backups(self.node.clone()).free_bytes(percent) {
             Some(free) if free < needed => Err(ArchiveError::NoRoom { needed, free }),
             _ => Ok(()),
         }

@@ -14,7 +14,7 @@ use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::log::archiver::{Archiver, FlushedLog};
 use quorate_archive::names::moment;
 use quorate_clock::unix_ms;
-use quorate_model::backups::{ArchiveContents, ArchiveNote, ArchiveRecord};
+use quorate_model::backups::{ArchiveContents, ArchiveLife, ArchiveNote, ArchiveRecord};
 use quorate_model::{Command, Database, EventKind, Lsn, PartitionMap, Phase, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,6 +187,18 @@ impl Shipper {
         if let Some(state) = &mut self.state {
             state.jobs = Jobs::default();
         }
+        if let Some(database) = map.databases.get(&id).filter(|database| database.is_following()) {
+            let mut watch = self.node.parts.map.watch();
+            let is_back = |map: &Arc<PartitionMap>| {
+                map.backups.written(id).is_some()
+                    || map.databases.get(&id).is_none_or(|now| !now.is_following())
+            };
+            tokio::select! {
+                _ = timeout(DROP_LIMIT, self.finish_handed_over(&map, database)) => {}
+                _ = async { watch.wait_for(is_back).await.is_ok() } => {}
+            }
+            return;
+        }
         let Some(dropped) = map.tenants.dropped.get(&id) else {
             let _ = timeout(HANDOVER_LIMIT, self.hand_over(&map)).await;
             return;
@@ -236,15 +248,32 @@ impl Shipper {
 
     /// With k = 1, a voter of the last configuration is a quorum with its primary (safety:archived-prefix).
     async fn finish_dropped(&mut self, map: &PartitionMap, database: &Database, drop_ms: u64) -> Option<()> {
+        let me = self.kept.instance.replica();
+        let record = map.backups.of(database.id).find(|record| record.awaits(me, drop_ms))?;
+        // It acknowledges commits until it stops.
+        self.kept.instance.process().wait_for(|process| !process.is_live()).await.ok()?;
+        self.store_end(database, (record, drop_ms), flushed_of(&self.kept, database)?).await
+    }
+
+    /// The database has switched to the other region, and each voter has its WAL up to there.
+    async fn finish_handed_over(&mut self, map: &PartitionMap, database: &Database) -> Option<()> {
+        let record = map.backups.of(database.id).last()?;
+        let ArchiveLife::Ended { at_ms, .. } = record.life else { return None };
+        let end = record.handed_over().filter(|_| record.awaits(self.kept.instance.replica(), at_ms))?;
+        self.store_end(database, (record, at_ms), end).await
+    }
+
+    async fn store_end(
+        &mut self,
+        database: &Database,
+        (record, drop_ms): (&ArchiveRecord, u64),
+        (timeline, end): (Timeline, Lsn),
+    ) -> Option<()> {
         let (node, kept, me) = (&self.node, &self.kept, self.kept.instance.replica());
         let is_awaited = |record: &&ArchiveRecord| record.awaits(me, drop_ms);
-        let record = map.backups.of(database.id).find(is_awaited)?;
         let key = (record.id, database.epoch.data_loss);
         self.state.take_if(|state| state.key != key);
         let state = self.state.get_or_insert_with(|| BranchState::new(key));
-        // It acknowledges commits until it stops.
-        kept.instance.process().wait_for(|process| !process.is_live()).await.ok()?;
-        let (timeline, end) = flushed_of(kept, database)?;
         state.settled.send_replace(end);
         loop {
             match state.round(node, kept, record, timeline).await {

@@ -41,6 +41,9 @@ pub struct Config {
     /// starts, and it overrides their `peers`. Unset, it is this node's entry in `peers`, or `listen.peer`.
     #[serde(default)]
     pub advertise: Option<String>,
+    /// The `"HOST:PORT"` at which [other regions](../regions.md) reach the peer port. Unset, they use `advertise`.
+    #[serde(default)]
+    pub region_advertise: Option<String>,
     /// The `"HOST:PORT"` of some nodes, which are asked for the others while one is missing. The node remembers all
     /// addresses in `data_dir`.
     #[serde(default)]
@@ -416,9 +419,9 @@ impl Config {
         for peer in self.peers.iter().filter(|peer| peer.address().is_none()) {
             require(false, &format!("peers: \"{}\" is not HOST:PORT", peer.peer));
         }
-        for (name, text) in
-            self.seeds.iter().map(|s| ("seeds", s)).chain(self.advertise.iter().map(|a| ("advertise", a)))
-        {
+        let own = [("advertise", &self.advertise), ("region_advertise", &self.region_advertise)];
+        let own = own.into_iter().filter_map(|(name, text)| Some((name, text.as_ref()?)));
+        for (name, text) in self.seeds.iter().map(|s| ("seeds", s)).chain(own) {
             if let Err(why) = HostPort::parse(text, DEFAULT_PEER_PORT) {
                 require(false, &format!("{name}: {why}"));
             }

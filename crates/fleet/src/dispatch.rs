@@ -127,7 +127,7 @@ impl<'l, 'a> Round<'l, 'a> {
         }
         for database in self.layout.left_on(node, goal) {
             let (layout, entry) = (&*self.layout, &self.layout.databases[database]);
-            let action = if entry.nodes[0] == node { StepAction::Swap } else { StepAction::Move };
+            let action = if entry.has_primary_on(node) { StepAction::Swap } else { StepAction::Move };
             let may_begin = self.has_turn(action)
                 && !self.taken.contains(&database)
                 && !is_paused(entry.id)

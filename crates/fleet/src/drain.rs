@@ -147,8 +147,8 @@ impl Layout<'_> {
     }
 
     fn is_left_on(&self, database: usize, node: usize, goal: DrainGoal) -> bool {
-        let nodes = &self.databases[database].nodes;
-        if goal == DrainGoal::Restart { nodes[0] == node } else { nodes.contains(&node) }
+        let entry = &self.databases[database];
+        if goal == DrainGoal::Restart { entry.has_primary_on(node) } else { entry.nodes.contains(&node) }
     }
 
     /// The databases for which a drain still has to begin a step: primaries first, then the largest.
@@ -179,7 +179,7 @@ impl Layout<'_> {
                     .unwrap_or(best),
             )
         };
-        if entry.nodes[0] != from {
+        if !entry.has_primary_on(from) {
             return Ok(Step { database, action: StepAction::Move, from, to: place()?, reason });
         }
         if goal == DrainGoal::Empty {
@@ -204,7 +204,9 @@ impl Layout<'_> {
     pub(crate) fn why_not_now(&self, database: usize, action: StepAction) -> Option<String> {
         let entry = &self.databases[database];
         self.why_busy(database).or_else(|| match action {
-            _ if !entry.is_ready_on(entry.nodes[0]) => Some("its primary does not run".to_owned()),
+            _ if !entry.is_following && !entry.is_ready_on(entry.nodes[0]) => {
+                Some("its primary does not run".to_owned())
+            }
             StepAction::Move if entry.is_building() => {
                 Some("another of its copies is being built".to_owned())
             }

@@ -208,7 +208,7 @@ impl Layout<'_> {
         let roles = each(&|node| match self.nodes[node].state {
             NodeState::Down => "down".to_owned(),
             _ if !entry.is_ready_on(node) => "not ready".to_owned(),
-            _ => if node == entry.nodes[0] { "primary" } else { "secondary" }.to_owned(),
+            _ => if entry.has_primary_on(node) { "primary" } else { "secondary" }.to_owned(),
         });
         let lack = self.lack_of_place(record).or_else(|| {
             (up < record.copies as usize)

@@ -20,7 +20,7 @@ impl Layout<'_> {
         let to = self
             .best_place(entry, &kept, Strictness::All, |n| (sorts_alike(n) && is_better(n)).then_some(0))?;
         let mut steps = vec![Step { database, action: StepAction::Move, from, to, reason }];
-        if entry.nodes[0] == from {
+        if entry.has_primary_on(from) {
             let to = self.best_successor(entry).filter(|node| sorts_alike(*node))?;
             steps.insert(0, Step { database, action: StepAction::Swap, from, to, reason });
         }

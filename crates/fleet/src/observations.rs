@@ -92,7 +92,7 @@ fn condition(database: &Database, id: ReplicaId, report: Option<&ReplicaReport>)
     let is_member = database.current.contains(id);
     let is_ready = report.is_some_and(|report| match id == database.current.primary {
         true => report.run.is_responsive() && report.role == InstanceRole::Primary,
-        false => is_member && follows(database, report),
+        false => (is_member || database.is_following()) && follows(database, report),
     });
     let has_no_data = report.is_none_or(|report| matches!(report.run, RunState::Absent | RunState::Building));
     match has_no_data && !is_member && database.phase != Phase::Dropping {

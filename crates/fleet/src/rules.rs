@@ -76,7 +76,7 @@ impl Layout<'_> {
     /// Why the secondary on `node` may not become the primary.
     pub(crate) fn swap_objection(&self, database: &DatabaseEntry, node: usize) -> Option<Objection> {
         self.state_objection(node)
-            .or_else(|| (!database.is_ready_on(node)).then_some(Objection::Unready))
+            .or_else(|| (database.is_following || !database.is_ready_on(node)).then_some(Objection::Unready))
             .or_else(|| self.shortfall(node, promotion(database)).map(|_| Objection::Promise))
     }
 

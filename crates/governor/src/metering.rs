@@ -112,6 +112,14 @@ impl UsageMeter {
         }
     }
 
+    pub fn add(&self, server: ServerId, counter: UsageCounter, amount: u64) {
+        if let Some(record) = self.map.last_known().servers.get(&server) {
+            let mut samples = self.samples.lock();
+            let usage = samples.pending.entry((Day::of(unix_ms()), server));
+            usage.or_insert_with(|| ServerUsage::new(&record.name)).add(counter, amount);
+        }
+    }
+
     /// Returns whether the map has all that this node has measured.
     pub async fn record(&self) -> bool {
         let mut unconfirmed = self.unconfirmed.lock().await;

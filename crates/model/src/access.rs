@@ -28,7 +28,7 @@ pub struct AccessState {
 }
 
 /// A SCRAM-SHA-256 verifier in PostgreSQL's form. It does not show in `Debug` output.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verifier(pub String);
 
 impl fmt::Debug for Verifier {

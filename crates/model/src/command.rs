@@ -184,6 +184,7 @@ pub enum Command {
     },
     RecordUsage(crate::usage::UsageBatch),
     Region(crate::regions::RegionCommand),
+    Geo(crate::regions::news::GeoCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -242,6 +243,13 @@ pub enum DatabaseChange {
     Relocate {
         replica: ReplicaId,
         node: NodeId,
+    },
+    /// Electing -> HandingOver. Every member of `current` has the WAL up to `end`, and no fenced replica has more.
+    /// Since 0.9.
+    HandOver {
+        coordinator: NodeId,
+        current: Configuration,
+        end: crate::Position,
     },
 }
 

@@ -51,6 +51,8 @@ pub enum EventKind {
     BackupFailed,
     /// A replica is damaged, or an operator has asked for its rebuild. Since 0.9.
     Damaged,
+    /// A server has another role between two regions. Since 0.9.
+    Geo,
 }
 
 impl EventKind {
@@ -85,6 +87,7 @@ impl EventKind {
             EventKind::ArchiveGap => "archive gap",
             EventKind::BackupFailed => "backup failed",
             EventKind::Damaged => "damaged",
+            EventKind::Geo => "geo",
         }
     }
 }

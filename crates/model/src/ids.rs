@@ -49,7 +49,15 @@ impl fmt::Display for ClusterId {
     }
 }
 
+impl NodeId {
+    /// Stands for the primary's node of a database that another region owns.
+    pub const OTHER_REGION: NodeId = NodeId(0);
+}
+
 impl ReplicaId {
+    /// Stands for the primary of a database that another region owns.
+    pub const OTHER_REGION: ReplicaId = ReplicaId(0);
+
     /// The name under which this replica's walreceiver is known to a primary: its `application_name`, its
     /// entry in `synchronous_standby_names`, and its replication slot.
     pub fn standby_name(self) -> String {

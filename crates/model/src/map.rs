@@ -142,6 +142,9 @@ impl PartitionMap {
 
     /// The name of a node, or its id if it has none.
     pub fn name_of(&self, node: NodeId) -> String {
+        if node == NodeId::OTHER_REGION {
+            return "other region".to_owned();
+        }
         let record = self.nodes.get(&node).or_else(|| self.roster.joining.get(&node).map(|j| &j.record));
         record.map_or_else(|| node.to_string(), |record| record.name.clone())
     }

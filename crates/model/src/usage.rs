@@ -24,6 +24,8 @@ pub enum UsageCounter {
     Transactions,
     BytesReceived,
     BytesSent,
+    GeoSeedBytes,
+    GeoWalBytes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,12 +36,14 @@ pub struct HealthPage {
     pub condition: watch::Receiver<Condition>,
     pub metrics: Arc<MetricsPage>,
     pub watchdog: Arc<Watchdog>,
+    pub geo: Arc<std::sync::OnceLock<quorate_geo::Geo>>,
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
     let router = Router::new()
         .route("/", routing::get(index))
         .route("/healthz", routing::get(healthz))
+        .route("/owner/{server}", routing::get(owner))
         .route("/livez", routing::get(livez))
         .route("/metrics", routing::get(metrics))
         .with_state(health);
@@ -53,7 +55,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained, busy or stuck) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained, busy or stuck) 503 and why; with warnings of its disks and certificate\n/owner/S  200 while this node is ready and its region owns the server S, else 503\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
         crate::VERSION,
         health.node
     )
@@ -90,6 +92,26 @@ async fn healthz(State(health): State<HealthPage>) -> Response {
         "warnings": warnings,
     });
     (status, axum::Json(body)).into_response()
+}
+
+/// For DNS and load balancers that send a server's clients to the region that owns it.
+async fn owner(
+    State(health): State<HealthPage>,
+    axum::extract::Path(server): axum::extract::Path<String>,
+) -> Response {
+    let is_ready = health.watchdog.finding().is_none() && *health.readiness.borrow() == Readiness::Serving;
+    let (status, role) = match health.geo.get().and_then(|geo| geo.ownership(&server)) {
+        Some((role, true)) if is_ready => (StatusCode::OK, Some(role)),
+        None if is_ready => (StatusCode::NOT_FOUND, None),
+        found => (StatusCode::SERVICE_UNAVAILABLE, found.map(|(role, _)| role)),
+    };
+    (
+        status,
+        axum::Json(
+            serde_json::json!({ "node": health.node, "server": server, "role": role, "ready": is_ready }),
+        ),
+    )
+        .into_response()
 }
 
 /// For probes that restart a daemon. A node without a majority must not be restarted: the others need it to form one.

@@ -13,7 +13,6 @@ pub mod http;
 pub mod metrics;
 pub mod pid_file;
 mod recent_log;
-pub mod regions;
 pub mod restart;
 pub mod rotation;
 mod service_manager;

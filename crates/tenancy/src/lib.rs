@@ -24,7 +24,7 @@ mod service;
 mod statements;
 mod sync;
 
-pub use context::TenancyParts;
+pub use context::{Observe, TenancyParts};
 pub use quorate_model::SqlError as Told;
 
 use context::Tenancy;
@@ -32,13 +32,14 @@ use quorate_transport::Service;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// Serves this node's sessions and primaries until `stop`.
-pub fn start(parts: TenancyParts, stop: &CancellationToken) {
+/// Serves this node's primaries until `stop`. Returns what its sessions call.
+pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_proxy::ServerAgent> {
     let tenancy = Arc::new(Tenancy::new(parts));
     let parts = &tenancy.parts;
     parts.peers.register(Service::Tenancy, Arc::new(service::TenancyService(tenancy.clone())));
     let runtime = tokio::runtime::Handle::current();
-    parts.sessions.set_server_agent(Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime }));
+    let agent = Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime });
     tokio::spawn(stop.clone().run_until_cancelled_owned(passwords::run(tenancy.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(reconciler::run(tenancy)));
+    agent
 }

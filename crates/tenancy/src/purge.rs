@@ -7,7 +7,10 @@ use quorate_model::{DatabaseId, DiskReport, DiskState, NodeId};
 const GRACE_MS: u64 = 10 * 60 * 1_000;
 
 pub fn expired(book: &TenantState, keep_ms: u64, now_ms: u64) -> Vec<DatabaseId> {
-    let due = book.dropped.values().filter(|kept| kept.at_ms.saturating_add(keep_ms) <= now_ms);
+    let due = book
+        .dropped
+        .values()
+        .filter(|kept| !kept.is_surplus() && kept.at_ms.saturating_add(keep_ms) <= now_ms);
     due.map(|kept| kept.record.id).collect()
 }
 
@@ -19,8 +22,11 @@ pub fn for_room(
     limit_percent: u64,
     now_ms: u64,
 ) -> Option<DatabaseId> {
-    let oldest =
-        book.dropped.values().filter(|kept| kept.has_copy_on(node)).min_by_key(|kept| kept.number)?;
+    let oldest = book
+        .dropped
+        .values()
+        .filter(|kept| !kept.is_surplus() && kept.has_copy_on(node))
+        .min_by_key(|kept| kept.number)?;
     let is_in_danger = matches!(disk.state, DiskState::NearlyFull | DiskState::Full);
     let is_over_limit =
         disk.total_bytes.saturating_sub(disk.free_bytes) > disk.total_bytes / 100 * limit_percent;

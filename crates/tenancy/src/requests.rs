@@ -39,7 +39,7 @@ pub enum TenancyRequest {
 
 /// Whether the database takes logins, or will again.
 pub fn is_in_service(database: &Database) -> bool {
-    !matches!(database.phase, Phase::Creating | Phase::Dropping)
+    !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following)
 }
 
 impl Tenancy {

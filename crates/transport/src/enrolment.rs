@@ -85,7 +85,7 @@ pub async fn call(
 }
 
 /// Also returns this machine's address.
-pub(crate) async fn connect(
+async fn connect(
     address: SocketAddr,
     config: Arc<ClientConfig>,
 ) -> Result<(IpAddr, TlsStream<TcpStream>), EnrolmentError> {
@@ -103,7 +103,7 @@ pub(crate) async fn connect(
     })
 }
 
-pub(crate) async fn exchange(
+async fn exchange(
     stream: &mut TlsStream<TcpStream>,
     body: &[u8],
     deadline: Duration,

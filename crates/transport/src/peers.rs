@@ -164,6 +164,15 @@ impl Peers {
         timeout(deadline, dialing).await.unwrap_or(Err(CallError::Timeout(deadline))).map(PeerStream::own)
     }
 
+    /// Opens a stream to this node's own handler, without the network.
+    pub fn open_here(&self, kind: StreamKind, hello: Bytes) -> Result<PeerStream, CallError> {
+        let missing = || CallError::Refused(RpcError::new("this node does not take such streams (yet)"));
+        let (handler, me) = (self.stream_handler(kind).ok_or_else(missing)?, self.me());
+        let (ours, theirs) = PeerStream::pair().map_err(|error| CallError::Unreachable(error.to_string()))?;
+        self.streams().spawn(async move { handler.accept(me, hello, theirs).await });
+        Ok(ours)
+    }
+
     /// Opens a stream on this thread's shared connection to the node. Does not wait for the peer: if it
     /// refuses the stream, the first read fails.
     pub async fn open_shared(

@@ -1,11 +1,14 @@
 //! Calls at the peer port between paired clusters.
 //!
 //! Neither trusts the other's CA, whose nodes could do anything. Each cluster has one key for this purpose, and knows the
-//! other's by its hash. A connection carries one request and one response, like an [enrolment](crate::enrolment) call.
+//! other's by its hash. A stranger's connection carries one request and one response, like an
+//! [enrolment](crate::enrolment) call. That of a paired cluster lasts.
 
+use crate::PeerStream;
 use crate::certificate::fingerprint;
-use crate::enrolment::{EnrolmentError, connect, exchange, leaf};
+use crate::enrolment::{EnrolmentError, leaf};
 use crate::identity::IdentityError;
+use crate::read_ahead::ReadAhead;
 use crate::verify::{AnyKey, REGION_ALPN, any_server, provider};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,7 +20,8 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, TlsStream};
 
 #[async_trait]
 pub trait RegionHandler: Send + Sync + 'static {
@@ -25,6 +29,9 @@ pub trait RegionHandler: Send + Sync + 'static {
     fn key(&self) -> Option<Arc<RegionKey>>;
     /// `caller` is the hash of a public key whose private half the caller has proved to hold. Anybody can make one.
     async fn call(&self, caller: Fingerprint, body: Bytes) -> Bytes;
+    fn is_paired(&self, caller: &Fingerprint) -> bool;
+    /// Serves a connection of a paired cluster to its end.
+    async fn serve(&self, caller: Fingerprint, stream: PeerStream);
 }
 
 pub struct RegionKey {
@@ -60,20 +67,23 @@ impl RegionKey {
         Ok(RegionKey { hash, client: Arc::new(client), server: Arc::new(server) })
     }
 
-    /// Makes one call, if the node at `address` has the key with the hash `theirs`.
-    pub async fn call(
+    /// Connects, if the node at `address` has the key with the hash `theirs`. The caller sets the timeout.
+    pub async fn connect(
         &self,
         address: SocketAddr,
         theirs: Fingerprint,
-        body: &[u8],
-        deadline: Duration,
-    ) -> Result<Bytes, EnrolmentError> {
-        let (_, mut stream) = connect(address, self.client.clone()).await?;
+    ) -> Result<PeerStream, EnrolmentError> {
+        let connecting = async {
+            let tcp = TcpStream::connect(address).await?;
+            crate::dial::tune(&tcp, false)?;
+            TlsConnector::from(self.client.clone()).connect(address.ip().into(), ReadAhead::new(tcp)).await
+        };
+        let stream = connecting.await.map_err(EnrolmentError::NotConnected)?;
         if leaf(stream.get_ref().1.peer_certificates()).map(|facts| fingerprint(&facts.public_key))
             != Some(theirs)
         {
             return Err(EnrolmentError::OtherAuthority);
         }
-        exchange(&mut stream, body, deadline).await
+        Ok(PeerStream::own(TlsStream::Client(stream)))
     }
 }

@@ -24,10 +24,12 @@ pub enum Service {
     Tenancy = 8,
     /// Between the replicas of a database about its archive, and from statements about backups. Since 0.8.
     Backups = 9,
+    /// What a node knows of the copies in two regions. Since 0.9.
+    Regions = 10,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 9] = [
+    pub(crate) const ALL: [Service; 10] = [
         Service::Raft,
         Service::Map,
         Service::Agent,
@@ -37,6 +39,7 @@ impl Service {
         Service::Availability,
         Service::Tenancy,
         Service::Backups,
+        Service::Regions,
     ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {
@@ -52,10 +55,15 @@ pub enum StreamKind {
     Tunnel = 1,
     /// A client session, from its entry node to the primary's gate.
     Gate = 2,
+    /// A call of another region, from the node that took it to the primary's. Since 0.9, like the next.
+    Region = 3,
+    /// The tunnel of a replica that follows another region, to its own node.
+    Follow = 4,
 }
 
 impl StreamKind {
-    pub(crate) const ALL: [StreamKind; 2] = [StreamKind::Tunnel, StreamKind::Gate];
+    pub(crate) const ALL: [StreamKind; 4] =
+        [StreamKind::Tunnel, StreamKind::Gate, StreamKind::Region, StreamKind::Follow];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|k| *k as u8 == number)

@@ -19,6 +19,8 @@ pub struct PeerStream(Kind);
 enum Kind {
     Own(Box<TlsStream<ReadAhead>>),
     Shared(MuxStream),
+    /// Within one node.
+    Pair(tokio::net::UnixStream),
 }
 
 impl PeerStream {
@@ -30,11 +32,17 @@ impl PeerStream {
         PeerStream(Kind::Shared(stream))
     }
 
+    pub(crate) fn pair() -> io::Result<(PeerStream, PeerStream)> {
+        tokio::net::UnixStream::pair()
+            .map(|(one, other)| (PeerStream(Kind::Pair(one)), PeerStream(Kind::Pair(other))))
+    }
+
     /// Whether neither data nor EOF has arrived, even in the kernel.
     pub fn is_silent(&self) -> bool {
         match &self.0 {
             Kind::Own(tls) => is_silent(tls.get_ref().0.tcp()),
             Kind::Shared(stream) => stream.is_silent(),
+            Kind::Pair(stream) => is_silent(stream),
         }
     }
 
@@ -43,6 +51,7 @@ impl PeerStream {
         match &self.0 {
             Kind::Own(tls) => !matches!(tls.get_ref().0.tcp().take_error(), Ok(None)),
             Kind::Shared(stream) => stream.is_reset(),
+            Kind::Pair(_) => false,
         }
     }
 }
@@ -52,6 +61,7 @@ macro_rules! each {
         match &mut $stream.get_mut().0 {
             Kind::Own($inner) => $call,
             Kind::Shared($inner) => $call,
+            Kind::Pair($inner) => $call,
         }
     };
 }
@@ -79,6 +89,7 @@ impl AsyncWrite for PeerStream {
         match &self.0 {
             Kind::Own(tls) => tls.is_write_vectored(),
             Kind::Shared(stream) => stream.is_write_vectored(),
+            Kind::Pair(stream) => stream.is_write_vectored(),
         }
     }
 

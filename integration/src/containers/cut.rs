@@ -35,6 +35,11 @@ impl NetworkCut {
         Ok(NetworkCut { sides: [one, other] })
     }
 
+    /// For containers that have ended, by the beginning of their names.
+    pub fn forget(&mut self, prefix: &str) {
+        self.sides.iter_mut().for_each(|side| side.retain(|container| !container.node.starts_with(prefix)));
+    }
+
     /// Returns the number of packets that were dropped.
     pub async fn mend(self) -> anyhow::Result<u64> {
         let all = self.sides.concat();

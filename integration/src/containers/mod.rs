@@ -5,10 +5,12 @@ pub mod engine;
 mod health;
 mod janitor;
 mod recreate;
+mod regions;
 
 pub use cut::NetworkCut;
 pub use engine::ContainerState;
 pub use recreate::{EMPTY_VOLUME, REPLACE_NODE};
+pub use regions::ComposeRegions;
 
 use crate::{AdminClient, Endpoint, binaries, ports};
 use anyhow::{Context, ensure};

@@ -23,6 +23,8 @@ pub struct LedgerVerdict {
     pub unknown_present: usize,
     /// Acknowledged, but absent.
     pub lost: Vec<LedgerRow>,
+    /// When the first of them was acknowledged.
+    pub lost_since: Option<Micros>,
     /// Reported as failed, but present.
     pub failed_but_present: Vec<(LedgerRow, String)>,
     /// Present, but never attempted.
@@ -66,6 +68,7 @@ pub fn check(
                         .record(Duration::from_micros(attempt.replied_at.saturating_sub(attempt.sent_at)));
                     if !is_there {
                         verdict.lost.push(entry);
+                        verdict.lost_since = verdict.lost_since.into_iter().chain([attempt.replied_at]).min();
                     }
                 }
                 WriteOutcome::Failed(code) => {

@@ -7,9 +7,12 @@ use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
 use quorate_integration::containers::engine::{self, docker};
-use quorate_integration::containers::{ComposeCluster, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE};
+use quorate_integration::containers::{
+    ComposeCluster, ComposeRegions, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE,
+};
 use quorate_integration::faults::FaultReport;
 use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::regions::rounds;
 use quorate_integration::{Ledger, binaries, harness, size, wait};
 use std::time::{Duration, Instant};
 
@@ -170,4 +173,26 @@ fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
         ensure!(error.to_string().contains("acknowledged rows are lost"), "{error:#}");
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn two_regions_in_containers_switch_and_lose_one() {
+    if let Some(obstacle) = engine::obstacle() {
+        eprintln!("left out: {obstacle}");
+        return;
+    }
+    let outcome = harness::block_on(async {
+        let project = ComposeCluster::build().await?;
+        let steps = async {
+            let mut regions = step("up and paired", ComposeRegions::up(&project)).await?;
+            rounds::run(&mut regions, (1, size::seed()), &mut FaultReport::default()).await?;
+            project.ensure_no_panics().await
+        };
+        let outcome = steps.await;
+        project.finish(outcome).await
+    });
+    if let Err(error) = outcome {
+        panic!("{error:#}");
+    }
 }

@@ -1,78 +1,138 @@
-//! Promise: two clusters pair by one token, and the link gives neither any power over the other.
+//! Promise: a server survives the loss of its region. A planned switch loses nothing, a forced failover only what it says, and
+//! the former owner keeps that.
+
+mod copies;
+mod interrupted;
+mod pairing;
 
 use anyhow::{Context, ensure};
-use quorate_integration::admin::AdminRow;
-use quorate_integration::{AdminClient, Cluster, ClusterOptions, wait, with_cluster};
+use quorate_integration::driver::http_get;
+use quorate_integration::driver_programs::DriverPrograms;
+use quorate_integration::faults::FaultReport;
+use quorate_integration::regions::RegionSide::{East, West};
+use quorate_integration::regions::{
+    LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, rounds, with_regions,
+};
+use quorate_integration::{ClusterOptions, size, wait};
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
-
-async fn invite(admin: &AdminClient, name: &str) -> anyhow::Result<String> {
-    admin.rows(&format!("CREATE REGION {name}")).await?.first().context("no row")?.text("token")
-}
-
-async fn until(admin: &AdminClient, what: &str, holds: impl Fn(&[AdminRow]) -> bool) -> anyhow::Result<()> {
-    wait::until(what, LIMIT, async || {
-        let rows = admin.rows("SHOW REGIONS").await?;
-        Ok(if holds(&rows) { Ok(()) } else { Err(rows) })
-    })
-    .await
-}
-
-async fn until_state(admin: &AdminClient, region: &str, state: &str) -> anyhow::Result<()> {
-    let is = |row: &AdminRow, column, value: &str| row.text(column).is_ok_and(|found| found == value);
-    until(admin, &format!("{region} is {state}"), |rows| {
-        rows.iter().any(|row| is(row, "region", region) && is(row, "state", state))
-    })
-    .await
-}
-
-async fn refused(admin: &AdminClient, name: &str, token: &str, why: &str) -> anyhow::Result<()> {
-    let (_, message) = admin.expect_error(&format!("CREATE REGION {name} TOKEN '{token}'")).await?;
-    ensure!(message.contains(why), "{message}");
+async fn check_health_paths(regions: &LocalRegions, owner: RegionSide) -> anyhow::Result<()> {
+    for (side, expected) in [(owner, 200), (owner.other(), 503)] {
+        for node in regions.cluster(side).nodes() {
+            let (status, body) = http_get(node.http, "/owner/demo").await?;
+            ensure!(status == expected, "{} of {}: {status} {body}", node.name, side.name());
+        }
+    }
     Ok(())
 }
 
 #[test]
-fn two_clusters_pair_by_a_token_and_follow_each_others_nodes() {
-    let options = || ClusterOptions { nodes: 3, ..ClusterOptions::default() };
-    with_cluster(options(), async |east_cluster| {
-        let mut west_cluster = Cluster::start(options()).await?;
-        let (east, west) =
-            (east_cluster.admin().await?, AdminClient::open([west_cluster.node("n3")?]).await?);
-        let (replaced, token) = (invite(&east, "west").await?, invite(&east, "west").await?);
-        until_state(&east, "west", "invited").await?;
-        let of_a_node = east.rows("CREATE TOKEN").await?[0].text("token")?;
-        refused(&east, "west", &token, "this cluster's own").await?;
-        refused(&west, "east", &replaced, "replaced").await?;
-        refused(&west, "east", &of_a_node, "not a whole token").await?;
-        refused(&west, "east", &of_a_node.replacen("q1.", "qr1.", 1), "no node of the other cluster answers")
-            .await?;
-        until_state(&west, "east", "incomplete").await?;
+fn a_server_switches_its_region_and_survives_its_loss() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        check_health_paths(regions, East).await?;
+        let (idle, mut report) = (
+            [regions.app(East).session().await?, regions.app(West).session().await?],
+            FaultReport::default(),
+        );
+        for session in &idle {
+            session.run("SET work_mem = '7MB'; PREPARE kept AS SELECT current_setting('work_mem')").await?;
+        }
+        let (owner, verdict) = rounds::switches(regions, East, &[None], &mut report).await?;
+        eprintln!("{verdict}");
+        ensure!(verdict.dropped.is_empty() && verdict.unknown.is_empty(), "the switch was more than a delay");
+        for session in &idle {
+            ensure!(session.value("EXECUTE kept").await?.as_deref() == Some("7MB"));
+        }
+        check_health_paths(regions, owner).await?;
+        rounds::lose_region(regions, owner, true, &mut report).await?;
+        check_health_paths(regions, East).await?;
+        eprintln!("{}", report.table());
+        Ok(())
+    });
+}
 
-        west.rows(&format!("CREATE REGION east TOKEN '{token}'")).await?;
-        until_state(&east, "west", "connected").await?;
-        until_state(&west, "east", "connected").await?;
-        ensure!(west.rows("SHOW REGIONS").await?[0].text("calls_us")? == "west");
-        let secret = token.rsplit('.').next().context("no secret")?;
-        let events = format!("{:?}", [east.rows("SHOW EVENTS").await?, west.rows("SHOW EVENTS").await?]);
-        ensure!(events.contains("CREATE REGION east") && !events.contains(secret), "{events}");
+#[test]
+#[ignore = "make test-all"]
+fn thirty_switches_and_ten_lost_regions_under_the_ledger() {
+    let seed = size::seed();
+    eprintln!("QUORATE_SEED={seed}");
+    with_regions(
+        ClusterOptions { limit: Some(Duration::from_secs(3_600)), ..ClusterOptions::default() },
+        async |regions| {
+            let mut report = FaultReport::default();
+            regions.copy_demo().await?;
+            rounds::run(regions, (size::pick(2, 10), seed), &mut report).await?;
+            eprintln!("{}\n{}", report.table(), report.totals());
+            Ok(())
+        },
+    );
+}
 
-        west_cluster.join_node("n4", "d4").await?;
-        let port = format!(":{}", west_cluster.node("n4")?.peer);
-        until(&east, "the new node is known", |rows| {
-            rows[0].text("addresses").is_ok_and(|all| all.contains(&port))
-        })
-        .await?;
-        west_cluster.stop_node("n1").await?;
-        until_state(&east, "west", "connected").await?;
-
-        // The invitation keeps the key.
-        invite(&east, "north").await?;
-        east.rows("DROP REGION west").await?;
-        until_state(&west, "east", "refused").await?;
-        west.rows("DROP REGION east").await?;
-        refused(&west, "east", &token, "replaced or dropped").await?;
-        west_cluster.stop().await
+/// The ledger of the other tests is tokio-postgres.
+#[test]
+#[ignore = "make test-all"]
+fn drivers_keep_their_connection_string() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        let programs = DriverPrograms::prepare().await?;
+        let programs = Vec::from_iter(
+            programs.all.iter().filter(|of| of.drivers.contains(&"psycopg") || of.drivers == ["JDBC"]),
+        );
+        let url = regions.app(West).url().split('?').next().context("no URL")?.to_owned();
+        regions.copy_demo().await?;
+        for is_lost in [false, true] {
+            if is_lost {
+                regions.lose(West).await?;
+                regions
+                    .admin(East)
+                    .await?
+                    .rows_within("FORCE FAILOVER SERVER demo ACCEPT DATA LOSS", SETTLE_LIMIT)
+                    .await?;
+            }
+            let (observer, directory) = (regions.app(East).session().await?, tempfile::tempdir()?);
+            observer.run("DROP TABLE IF EXISTS turns; CREATE TABLE turns (driver text, session int, turn int, step text)").await?;
+            let (stop, sessions) = (
+                directory.path().join("stop"),
+                4 * programs.iter().map(|of| of.drivers.len()).sum::<usize>(),
+            );
+            let at_work = async || {
+                observer.run("DELETE FROM turns").await?;
+                wait::until("all sessions write", SETTLE_LIMIT, async || {
+                    let found = observer.value("SELECT count(DISTINCT (driver, session)) FROM turns").await?;
+                    Ok(if found == Some(sessions.to_string()) { Ok(()) } else { Err(found) })
+                })
+                .await
+            };
+            let meanwhile = async {
+                let steps = async {
+                    at_work().await?;
+                    if !is_lost {
+                        regions
+                            .admin(East)
+                            .await?
+                            .rows_within("SWITCHOVER SERVER demo", SETTLE_LIMIT)
+                            .await?;
+                        at_work().await?;
+                        regions.settle(West).await?;
+                    }
+                    anyhow::Ok(())
+                };
+                let outcome = steps.await;
+                std::fs::write(&stop, "").map_err(Into::into).and(outcome)
+            };
+            let running = futures::future::try_join_all(
+                programs.iter().map(|of| of.run(&url, &stop, 2 * SETTLE_LIMIT)),
+            );
+            let (outputs, outcome) = tokio::join!(running, meanwhile);
+            for output in outputs? {
+                eprintln!("{output}");
+                let all: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&output)?;
+                let is_unharmed =
+                    |seen: &serde_json::Value| seen["alive"] == 4 && seen["errors"] == serde_json::json!({});
+                ensure!(all.values().all(is_unharmed), "{output}");
+            }
+            outcome?;
+        }
+        Ok(())
     });
 }

@@ -145,6 +145,10 @@ impl ProxyContext {
             parameters: parameters.to_vec(),
             understands: understands::ALL,
         };
+        if primary.node == quorate_model::NodeId::OTHER_REGION {
+            let opened = async { self.other_region()?.open_gate(hello).await }.await;
+            return Ok(BackendConnection::remote(opened.map_err(AttachError::Again)?.into()));
+        }
         let opened = self.peers.open_gate(primary.node, encode(&hello), ATTACH_DEADLINE).await;
         let stream = opened.map_err(|error| {
             tracing::debug!(node = %primary.node, %error, "a gate could not be reached");

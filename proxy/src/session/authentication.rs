@@ -26,6 +26,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long logins wait for a new database to get its server's roles.
 const NEW_DATABASE_WAIT: Duration = Duration::from_secs(5);
 
+/// The other region answers sooner if it can be reached. Otherwise the client should try its next host.
+const CLOSED_WAIT: Duration = Duration::from_secs(3);
+
 /// A client that may come in.
 pub struct Authenticated {
     pub target: Target,
@@ -42,6 +45,7 @@ pub async fn authenticate(
     startup: &Startup,
 ) -> Result<Authenticated, LoginFailure> {
     let proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
+    Box::pin(wait_for_copy(shared, visitor, startup)).await;
     let (target, ticket) = admissible(shared, visitor, startup)?;
     let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(target.server));
     visitor.check_tls(rule)?;
@@ -128,6 +132,20 @@ async fn make_server_database(
     Ok(Some(server))
 }
 
+/// A database that was just created in the other region is known here a moment later.
+async fn wait_for_copy(shared: &ProxyContext, visitor: &Visitor, startup: &Startup) {
+    let is_coming = |map: &PartitionMap| {
+        let host = visitor.channel.host.as_deref().and_then(|host| server_of_host(map, host));
+        matches!(
+            route(map, &startup.user, &startup.database, host),
+            Err(RouteError::Elsewhere { is_coming: true, .. })
+        )
+    };
+    if !shared.map.borrow().regions.servers.is_empty() {
+        let _ = timeout(NEW_DATABASE_WAIT, shared.map.clone().wait_for(|map| !is_coming(map))).await.is_ok();
+    }
+}
+
 /// A new password of the server's admin login counts before the database has it, which a lock there can delay.
 fn due_verifier(shared: &ProxyContext, target: &Target) -> Option<String> {
     let map = shared.map.borrow();
@@ -209,7 +227,9 @@ fn check_server(
 /// Fetches the role from the primary. Few of a database's logins do so at a time, so that thousands that wait for a hung
 /// one cost the nodes no more than a few.
 async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecord>, SqlError> {
-    let until = Instant::now() + shared.config.hold;
+    let is_closed = crate::route::phase_of(&shared.map.borrow(), target.database) == crate::route::CLOSED;
+    let until =
+        Instant::now() + if is_closed { CLOSED_WAIT.min(shared.config.hold) } else { shared.config.hold };
     let mut follow = PrimaryWatcher::for_stranger(shared, target, until);
     let turns = shared.lookups(target.database);
     // Each holds a place at the door, and the clients of other databases may share its address.

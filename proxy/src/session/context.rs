@@ -137,9 +137,16 @@ impl ProxyContext {
         if node == self.config.node {
             return Ok(self.answer(node, question).await);
         }
+        if node == NodeId::OTHER_REGION {
+            return self.other_region()?.ask(question).await;
+        }
         let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
         let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;
         ProxyResponse::parse(&answer).map_err(|fault| fault.to_string())
+    }
+
+    pub fn other_region(&self) -> Result<&Arc<dyn crate::neighbours::OtherRegion>, String> {
+        self.cancels.other_region().get().ok_or_else(|| "this node is starting".to_owned())
     }
 
     /// Makes every node replace the database's server connections: idle ones now, others after their

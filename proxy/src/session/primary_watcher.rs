@@ -81,11 +81,22 @@ impl<'a> PrimaryWatcher<'a> {
     ) -> Result<T, SqlError> {
         loop {
             let primary = self.primary().await?;
+            let before =
+                PrimaryLocation::At { node: primary.node, replica: primary.replica, epoch: primary.epoch };
             let reply = tokio::select! {
                 reply = self.shared.ask(primary.node, question(primary.node)) => reply,
                 () = self.moved(primary) => Err("the primary moved".to_owned()),
             };
             let why = match reply {
+                // A new client may reach the owner by its next host.
+                Err(why)
+                    if self.is_stranger
+                        && primary.node == NodeId::OTHER_REGION
+                        && self.locate() == before =>
+                {
+                    self.why = why;
+                    return Err(self.too_late());
+                }
                 Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
                 Ok(reply) => match read(reply) {
                     Some(answer) => return Ok(answer),
@@ -174,6 +185,9 @@ impl<'a> PrimaryWatcher<'a> {
         }
         let hint = match phase {
             "creating" => "Wait until CREATE DATABASE has ended, and connect again.",
+            "following" | "handing over" | crate::route::CLOSED => {
+                "Connect to a node of the other region; see SHOW GEO on the admin port."
+            }
             "quorum lost" => {
                 "Too many of its replicas are lost; see SHOW REPLICAS on the admin port, and bring their nodes back."
             }

@@ -104,8 +104,14 @@ impl Agent {
             && !map.backups.restores.contains_key(&database.id)
             && map.database_value(database.id, &TEMPLATE).is_none();
         let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty);
-        tracing::info!(database = %database.id, replica = %replica.id, "taking a full copy of the primary");
-        match self.with_primary(replica, database, false, replica.instance.seed(rate)).await {
+        let seed = async {
+            if database.is_following() {
+                return self.seed_from_region(replica).await;
+            }
+            tracing::info!(database = %database.id, replica = %replica.id, "taking a full copy of the primary");
+            replica.instance.seed(rate).await
+        };
+        match self.with_primary(replica, database, false, seed).await {
             Some(Ok(())) => {}
             Some(Err(error)) => return self.handle_failed_start(replica, database, error),
             None => return Ok(ReconcileResult::Continue),
@@ -185,12 +191,23 @@ impl Agent {
         let term = database.epoch.term();
         replica.make_promise(term).await?;
         self.request_cluster_capacity(replica);
+        let is_drill = map.has_flag(database.id, &quorate_model::regions::servers::IS_DRILL);
         let template = map.database_value(database.id, &TEMPLATE).map(|template| {
-            let source = self.replica_of(template).filter(|source| source.state().leading.is_some());
+            let source = self.replica_of(template).filter(|source| {
+                let state = source.state();
+                if is_drill { state.run == RunState::Running } else { state.leading.is_some() }
+            });
             source.map(|source| source.instance.sockets().to_owned())
         });
         if template == Some(None) {
-            replica.set_run(RunState::Failed("the template's primary has moved".to_owned()));
+            replica.set_run(RunState::Failed(
+                if is_drill {
+                    "the copy on this node does not run"
+                } else {
+                    "the template's primary has moved"
+                }
+                .to_owned(),
+            ));
             return Ok(ReconcileResult::Continue);
         }
         let restore = match (map.backups.restores.get(&database.id), self.0.restorer.get()) {
@@ -211,6 +228,7 @@ impl Agent {
             options: map.creation_options(database.id),
             is_public: map.has_flag(database.id, &BY_TENANT),
             template: template.flatten(),
+            is_drill,
             restore,
         };
         let mut watch = self.0.watch.clone();

@@ -367,7 +367,11 @@ impl FencingState {
             }
             Phase::Electing { .. } => down_for < SHORT_RESTART_DELAY,
             Phase::Promoting { .. } => !record.current.contains(me) && down_for < LONG_RESTART_DELAY,
-            Phase::Creating | Phase::QuorumLost { .. } | Phase::Dropping => false,
+            Phase::Creating
+            | Phase::QuorumLost { .. }
+            | Phase::Dropping
+            | Phase::Following
+            | Phase::HandingOver { .. } => false,
         }
     }
 
@@ -417,7 +421,7 @@ impl FencingState {
             InstanceRole::Standby => {
                 // While a primary is being promoted, only a copy made in its term follows without an order: the
                 // history that others must be checked against is not recorded yet.
-                let known = settled || self.validated == Some(term);
+                let known = settled || record.is_following() || self.validated == Some(term);
                 match route(record) {
                     Some(route) if known && route.primary != me && self.promise <= route.epoch => {
                         ReplicaTask::Follow(route)
@@ -451,6 +455,10 @@ pub fn rewinders(record: &Database) -> BTreeSet<ReplicaId> {
 /// The route from a standby to the primary, if there is one.
 pub fn route(record: &Database) -> Option<Route> {
     let primary = match record.phase {
+        Phase::Following => {
+            let (node, primary) = (quorate_model::NodeId::OTHER_REGION, ReplicaId::OTHER_REGION);
+            return Some(Route { node, primary, epoch: record.epoch.term() });
+        }
         Phase::Creating => record.current.primary,
         _ => record.primary()?,
     };

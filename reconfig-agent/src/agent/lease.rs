@@ -49,7 +49,7 @@ impl Agent {
             let until = state.record_grant(replica.id, record, epoch, by, until);
             // Set under the lock: a fence drops the lease under the same lock after its promise.
             if let Some(until) = until {
-                self.gates().set_lease(database, until);
+                self.gates().set_lease(database, until.min(self.may_serve_until(&map, record)));
             }
             until
         };
@@ -79,7 +79,9 @@ impl Agent {
         };
         // Set under the lock, as every lease is.
         match until {
-            Some(until) => self.gates().set_lease(replica.database, until),
+            Some(until) => {
+                self.gates().set_lease(replica.database, until.min(self.may_serve_until(&map, record)))
+            }
             None => self.gates().drop_lease(replica.database),
         }
     }

@@ -21,6 +21,7 @@ mod promise;
 mod pulse;
 mod quorum_checks;
 mod reconciler;
+mod regions;
 mod replay;
 mod replica;
 mod replica_dirs;
@@ -76,6 +77,8 @@ struct Inner {
     replica_gone: Notify,
     coordinator: OnceLock<Coordinator>,
     restorer: OnceLock<Arc<dyn Restorer>>,
+    seeder: OnceLock<Arc<dyn crate::instance::RegionSeeder>>,
+    region_confirmed_until: std::sync::atomic::AtomicU64,
     leader: watch::Receiver<Leader>,
     scrubs: scrub::ScrubTurns,
     stop: CancellationToken,
@@ -109,6 +112,8 @@ impl Agent {
             replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
             restorer: OnceLock::new(),
+            seeder: OnceLock::new(),
+            region_confirmed_until: Default::default(),
             leader,
             scrubs: Default::default(),
             stop,

@@ -21,7 +21,14 @@ impl Agent {
     /// Whether enough voters confirm, after this call began, that they have promised no term newer than
     /// `epoch`.
     pub async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool {
-        let epoch = epoch.term();
+        let (epoch, map) = (epoch.term(), self.map());
+        if map
+            .databases
+            .get(&database)
+            .is_some_and(|of| self.may_serve_until(&map, of) <= quorate_clock::boot_now())
+        {
+            return false;
+        }
         if self.reached_by_quorum(database, epoch, |_| None).is_some() {
             return true;
         }

@@ -309,7 +309,10 @@ impl Agent {
         {
             let mut state = replica.state();
             // A switchover may just have retired it.
-            let down_for = state.led_until.map(|at| at.elapsed());
+            // The election of a switch to the other region waits for its position.
+            let is_awaited =
+                matches!(database.phase, Phase::Electing { .. }) && self.map().is_draining(database);
+            let down_for = state.led_until.map(|at| at.elapsed()).filter(|_| !is_awaited);
             if down_for.is_some_and(|down_for| state.may_delay_restart(replica.id, database, down_for)) {
                 return Ok(ReconcileResult::Continue);
             }
@@ -317,6 +320,10 @@ impl Agent {
             state.led_until = None;
         }
         replica.downstream.cut().await;
+        // Its WAL cannot have diverged, and it may need more to become consistent.
+        if let Some(route) = super::fencing::route(database).filter(|_| database.is_following()) {
+            replica.attach(route).await?;
+        }
         // Report the exit before the restart hides it. The gate is already held.
         if matches!(replica.state().run, RunState::Stopped(_)) {
             self.push_now().await;

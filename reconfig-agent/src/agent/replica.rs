@@ -55,6 +55,8 @@ pub struct LocalState {
     pub replay: ReplayMeter,
     pub scrub: Option<CopyProgress>,
     pub wraparound: Option<Wraparound>,
+    /// See [`quorate_model::ReplicaDetails::is_stranded`].
+    pub is_stranded: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }
@@ -118,6 +120,7 @@ impl LocalReplica {
             lagging: BTreeSet::new(),
             scrub: None,
             wraparound: None,
+            is_stranded: false,
             replay: ReplayMeter::default(),
             divergent_at: None,
         };

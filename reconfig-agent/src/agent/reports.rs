@@ -50,7 +50,11 @@ impl Agent {
         };
         position.is_some_and(|position| match role {
             InstanceRole::Primary => self.acknowledged(replica.database) == Some(position.lsn),
-            _ => replica.downstream.status().streaming.is_some_and(|term| term.same_term(position.epoch)),
+            _ => {
+                let tunnel = replica.downstream.status();
+                let is_remote = tunnel.route.is_some_and(|route| route.is_to_other_region());
+                tunnel.streaming.is_some_and(|term| is_remote || term.same_term(position.epoch))
+            }
         })
     }
 
@@ -114,6 +118,7 @@ impl Agent {
                 Some(*instance.seed_progress().borrow()).filter(|copy| is_copying && copy.total_bytes > 0);
             report.details.parameters = instance.parameter_report();
             let state = replica.state();
+            report.details.is_stranded = state.is_stranded;
             if state.role == InstanceRole::Primary {
                 (report.details.scrub, report.details.wraparound) = (state.scrub, state.wraparound.clone());
             }

@@ -36,8 +36,10 @@ impl LocalReplica {
     }
 
     pub(super) async fn clear_restored_if_caught_up(&self, database: &Database) -> Result<(), InstanceError> {
-        if self.instance.may_be_restored() && database.phase == Phase::Stable && self.has_caught_up(database)
-        {
+        // One that follows another region has acknowledged nothing.
+        let has_all =
+            || database.is_following() || database.phase == Phase::Stable && self.has_caught_up(database);
+        if self.instance.may_be_restored() && has_all() {
             self.instance.clear_restored().await?;
             self.state().catch_up_to = None;
             tracing::info!(database = %self.database, replica = %self.id, "the replica has caught up and counts in elections again");

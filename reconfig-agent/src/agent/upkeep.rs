@@ -76,6 +76,13 @@ impl Agent {
             rounds.wal_checked_at = flushed;
             instance.measure_wal_budget().await?;
             self.release_wal(replica, instance, database, leads).await?;
+            // The archive that it wrote as the owner has ended.
+            let mut archives = map.backups.of(database.id).peekable();
+            let is_finished = archives.peek().is_some()
+                && archives.all(|archive| archive.finish_wait_ms(quorate_clock::unix_ms()) == 0);
+            if database.is_following() && is_finished {
+                instance.release_log().await?;
+            }
         }
         Ok(reloaded?)
     }

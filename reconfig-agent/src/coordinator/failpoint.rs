@@ -52,7 +52,7 @@ pub fn passed() -> Vec<String> {
 }
 
 /// Kills the process if this point is armed.
-pub(super) fn hit(scope: &str, when: &str, step: &str) {
+pub fn hit(scope: &str, when: &str, step: &str) {
     if !is_armed() {
         return;
     }

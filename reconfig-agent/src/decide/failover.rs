@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 
 /// The failed promotions after which a new election starts.
 const PROMOTE_TRIES: u32 = 3;
+/// The reason of the election after a primary has stopped in order.
+const RETIRED: &str = "switchover";
 
 /// Whether this coordinator sent the orders of this term. Otherwise it does not know their results and must
 /// start over.
@@ -66,7 +68,8 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     };
     match outcome {
         ElectionResult::Elected(current) => acts.push(Decision::Propose {
-            change: DatabaseChange::Promote { coordinator: view.me, current },
+            change: hand_over(view, database, progress, &current)
+                .unwrap_or(DatabaseChange::Promote { coordinator: view.me, current }),
             note: EventDraft::Nothing,
         }),
         ElectionResult::Wait => {}
@@ -95,6 +98,27 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         }
     }
     acts
+}
+
+/// Whether the primary has stopped in order, for a switch to the other region.
+fn has_stopped_for_region(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    view.map.is_draining(database)
+        && progress.trigger.as_ref().is_some_and(|trigger| trigger.reason == RETIRED)
+}
+
+/// Ends the election of a switch to the other region without a primary. Otherwise one is promoted, and stopped again.
+fn hand_over(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    elected: &quorate_model::Configuration,
+) -> Option<DatabaseChange> {
+    let position = |replica: &ReplicaId| progress.fences.get(replica)?.position;
+    let end = position(&elected.primary).filter(|end| position(&database.current.primary) == Some(*end))?;
+    let current = quorate_model::Configuration::of(elected.members().filter(|r| position(r) == Some(end)))?;
+    let has_stopped = progress.fences.values().all(|fenced| fenced.role != InstanceRole::Primary);
+    (has_stopped && database.previous.is_empty() && has_stopped_for_region(view, database, progress))
+        .then_some(DatabaseChange::HandOver { coordinator: view.me, current, end })
 }
 
 /// While failover is suspended, only a switchover goes on without the incumbent.
@@ -143,6 +167,7 @@ fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress)
     let is_needed = others <= database.current.k as usize
         && !view.is_failed_or_divergent(incumbent)
         && !trigger.is_some_and(|t| t.switchover);
+    let is_leaving_region = has_stopped_for_region(view, database, progress);
     database
         .copies()
         .filter(|r| !is_down(view, database, *r))
@@ -156,7 +181,8 @@ fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress)
             if trigger.is_some_and(|t| t.restart) && members.contains(r) && starting {
                 return waited < view.timers.restart_patience;
             }
-            if *r == incumbent && is_needed {
+            // A replica that has not told its position would be seeded anew after the switch.
+            if *r == incumbent && is_needed || is_leaving_region && members.contains(r) {
                 return waited < view.timers.restart_patience;
             }
             if *r == incumbent {
@@ -321,7 +347,7 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         return elect(format!("switchover, and {reason}"));
     }
     if progress.retired {
-        return elect("switchover".to_owned());
+        return elect(RETIRED.to_owned());
     }
     if let Some(failure) = progress.failures.get(&(OrderKind::Retire, from)) {
         let why = if failure.last.to_string() == STILL_OPEN {

@@ -32,7 +32,7 @@ pub(super) fn is_abandoned(view: &ClusterView<'_>, database: &Database, replica:
 /// Whether a replica is on a node that was drained for a restart, and commits go on without it.
 fn is_waited_for(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     database.node_of(replica).is_some_and(|node| view.map.is_waited_for(node, view.unix_ms))
-        && !database.current.voters.iter().all(|r| lost(view, database, *r))
+        && (database.is_following() || !database.current.voters.iter().all(|r| lost(view, database, *r)))
 }
 
 /// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.

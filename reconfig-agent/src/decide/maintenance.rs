@@ -109,6 +109,10 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
             }
         }
     }
+    if view.map.is_draining(database) && database.current.voters.iter().any(|r| view.is_ready(database, *r)) {
+        let change = DatabaseChange::Switch { coordinator: view.me, to: None };
+        return vec![Decision::Propose { change, note: EventDraft::Nothing }];
+    }
     let act = membership::update_replica_states(view, database)
         .or_else(|| membership::remove_lost_voter(view, database))
         .or_else(|| membership::remove_surplus_voter(view, database))

@@ -12,6 +12,7 @@ mod decision;
 pub mod election;
 pub mod explain;
 pub mod failover;
+mod following;
 pub mod handover;
 mod loss;
 mod maintenance;
@@ -69,5 +70,8 @@ fn in_phase(view: &ClusterView<'_>, database: &Database, progress: &TermProgress
         Phase::Electing { .. } | Phase::QuorumLost { .. } => failover::electing(view, database, progress),
         Phase::Promoting { .. } => failover::promoting(view, database, progress),
         Phase::Switching { .. } => failover::switching(view, database, progress),
+        Phase::Following => following::maintain(view, database).into_iter().collect(),
+        // The map goes on with it when the other region has answered.
+        Phase::HandingOver { .. } => Vec::new(),
     }
 }

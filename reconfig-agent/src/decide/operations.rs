@@ -286,7 +286,7 @@ pub fn stable(
 }
 
 /// Removes what the operation created, then ends it.
-fn roll_back(database: &Database, operation: &Operation) -> Vec<Decision> {
+pub(super) fn roll_back(database: &Database, operation: &Operation) -> Vec<Decision> {
     let built = match operation.kind {
         OperationKind::MoveReplica { built, .. } => Some(built),
         _ => None,

@@ -27,8 +27,9 @@ pub fn schedule<'d>(
         layout.book_rebuild(*database, *node);
     }
     let works = |database: &Database, replica| view.health(database, replica) == ReplicaHealth::Healthy;
-    let is_blocked =
-        |d: &Database| d.phase != Phase::Stable || !d.current.voters.iter().any(|r| works(d, *r));
+    let is_blocked = |d: &Database| {
+        !d.is_following() && (d.phase != Phase::Stable || !d.current.voters.iter().any(|r| works(d, *r)))
+    };
     wanting.sort_by_cached_key(|d| (!is_blocked(d), d.copies().filter(|r| works(d, *r)).count(), d.id));
     let place = |database: &'d Database| {
         let mut kept = allocation::kept(view, database);

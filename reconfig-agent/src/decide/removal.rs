@@ -14,7 +14,7 @@ pub fn last_safe_copy(database: &Database, node: NodeId, reports: &ReportsByNode
     }
     let runs = |id| report_of(database, id, reports).is_some_and(|report| report.run.is_responsive());
     match database.primary() {
-        _ if database.phase == Phase::Dropping => None,
+        _ if matches!(database.phase, Phase::Dropping | Phase::Following) => None,
         _ if database.phase == Phase::Creating => Some("is being created".to_owned()),
         // A primary has every acknowledged commit.
         Some(primary) if primary != replica && runs(primary) => None,

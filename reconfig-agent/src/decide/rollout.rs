@@ -116,7 +116,8 @@ pub fn step_of(
     database: &Database,
     reports: &CapacityReports,
 ) -> Option<(CapacityGoal, RolloutStep)> {
-    let goal = map.capacity_goal_of(database)?;
+    // A standby takes the values of its primary, and the rest follows when its region owns it.
+    let goal = map.capacity_goal_of(database).filter(|_| !database.is_following())?;
     Some((goal, next_step(database, goal, parameters::digest(&map.parameters(database)), reports)))
 }
 

@@ -14,7 +14,8 @@ pub enum Urgency {
 }
 
 pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
-    if database.phase != Phase::Stable || database.operation.is_some() || !view.is_gate_open(database) {
+    let serves = database.is_following() || database.phase == Phase::Stable && view.is_gate_open(database);
+    if !serves || database.operation.is_some() || view.map.is_draining(database) {
         return Urgency::Busy;
     }
     let is_well = |id| {
@@ -22,6 +23,6 @@ pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
             && view.health(database, id) == ReplicaHealth::Healthy
     };
     let is_whole = database.copies().count() == database.copies as usize
-        && database.current.voters.len() == database.wanted_voters();
+        && (database.is_following() || database.current.voters.len() == database.wanted_voters());
     if is_whole && database.copies().all(is_well) { Urgency::Settled } else { Urgency::Ailing }
 }

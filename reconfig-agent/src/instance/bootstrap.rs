@@ -47,6 +47,8 @@ pub struct Bootstrap {
     pub is_public: bool,
     /// The socket directory of a primary on this node, whose database this one begins as a copy of.
     pub template: Option<PathBuf>,
+    /// The template is a standby, of which it keeps everything but the name.
+    pub is_drill: bool,
     pub restore: Option<RestoreSource>,
 }
 
@@ -111,7 +113,10 @@ impl Instance {
         self.inner.prepare(StartRole::Primary).await?;
         process::launch(&self.inner).await?;
         let filled = async {
-            self.inner.wait_until_answering(FIRST_START_DEADLINE).await?;
+            // A copy of a standby replays all WAL since that one's last restartpoint.
+            let deadline =
+                if wanted.is_drill { super::lifecycle::START_DEADLINE } else { FIRST_START_DEADLINE };
+            self.inner.wait_until_answering(deadline).await?;
             within("making the database", STATEMENTS_DEADLINE, self.inner.fill(wanted)).await
         };
         if let Err(error) = filled.await {
@@ -219,15 +224,21 @@ impl Inner {
         session.rows("making the daemon's table", &own_table).await?;
         super::rewind::make_role(&session).await?;
 
-        if let Some(source) = &wanted.restore {
-            restore::take_over(&session, source, &wanted.database_name, (&wanted.login, &wanted.verifier))
-                .await?;
+        if wanted.restore.is_some() || wanted.is_drill {
+            let is_same_server = wanted.restore.as_ref().is_none_or(|source| source.is_same_server);
+            restore::take_over(
+                &session,
+                is_same_server,
+                &wanted.database_name,
+                (&wanted.login, &wanted.verifier),
+            )
+            .await?;
         } else if wanted.template.is_some() {
             take_over_copy(&session, &self.paths.sockets, wanted).await?;
         } else {
             self.create_tenant(&session, wanted).await?;
         }
-        if wanted.restore.is_none() {
+        if wanted.restore.is_none() && !wanted.is_drill {
             let inside =
                 SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
             inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;

@@ -244,7 +244,10 @@ fn highest_timeline(pg_wal: &Path) -> Result<Timeline, InstanceError> {
         .ok_or_else(|| InstanceError::Protocol { what: WHAT, detail: "pg_wal holds no segment".to_owned() })
 }
 
-fn newest(pg_wal: &Path, counts: impl Fn(&str) -> bool) -> Result<Option<Timeline>, InstanceError> {
+pub(super) fn newest(
+    pg_wal: &Path,
+    counts: impl Fn(&str) -> bool,
+) -> Result<Option<Timeline>, InstanceError> {
     let entries = super::no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let timeline = |name: &str| wal::timeline_of_file(name).filter(|_| counts(name));
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(timeline)).max())

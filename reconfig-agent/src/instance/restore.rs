@@ -171,7 +171,7 @@ impl Inner {
 /// Gives the restored data its name, and its admin login the server's password of today. All else stays as it was.
 pub(super) async fn take_over(
     session: &SqlSession,
-    source: &RestoreSource,
+    is_same_server: bool,
     name: &str,
     (login, verifier): (&str, &str),
 ) -> Result<(), InstanceError> {
@@ -185,7 +185,7 @@ pub(super) async fn take_over(
         escape_literal(name),
         escape_literal(login)
     );
-    if !source.is_same_server {
+    if !is_same_server {
         // Its roles would be dropped, as ones that the server has no more. Now they are the database's own.
         sql += "; DROP TABLE IF EXISTS quorate.roles";
     }

@@ -49,6 +49,7 @@ mod tests;
 
 pub use acks::Flush;
 pub use downstream::{Downstream, DownstreamStatus, Route, WalSource};
+pub use handshake::{TunnelHandshake, TunnelReply};
 pub use standby_status::StandbyStatus;
 pub use startup::{REPLICATION_USER, REWIND_USER, SOCKET_NAME};
 pub use upstream::Upstreams;

@@ -24,16 +24,20 @@ const LAYERS: &[(&str, &str)] = &[
     ("proxy", "clock model transport throttle sql recorded"),
     ("tenancy", "clock model fleet transport partition-map proxy recorded"),
     ("config", "model transport recorded"),
+    (
+        "geo",
+        "clock model fleet transport partition-map reconfig-agent archive backup proxy config pg-files recorded",
+    ),
     ("control", "model transport partition-map ring reconfig-agent proxy"),
     ("governor", "clock model transport partition-map throttle fleet reconfig-agent proxy config recorded"),
     (
         "admin",
-        "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor",
+        "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo",
     ),
     (
         "node",
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
-        config control governor admin pg-files recorded",
+        config control governor geo admin pg-files recorded",
     ),
     ("quorate", "node clock model transport partition-map ring reconfig-agent archive proxy config admin"),
     // Runs the daemon's control plane in one process, on a simulated platform.

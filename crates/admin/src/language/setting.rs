@@ -119,6 +119,9 @@ pub fn expected(setting: &Setting) -> String {
             format!("a time such as '30 s' or '{long}'{}", if least == 0 { ", or 'never'" } else { "" })
         }
         SettingKind::TierName => "the name of a tier".to_owned(),
+        SettingKind::RegionName => {
+            "the name of a paired region, or 'off'; for a database, 'on' or 'off'".to_owned()
+        }
         SettingKind::Networks => "'all', or addresses and networks with commas between them".to_owned(),
         SettingKind::Certificates => "CA certificates in PEM, or ''".to_owned(),
         SettingKind::ArchiveAddress => {
@@ -162,7 +165,8 @@ fn stored(setting: &Setting, text: &str) -> Result<String, String> {
         SettingKind::TierName if text.is_empty() => {
             Err("the tier's name is empty; RESET (tier) removes a tier".to_owned())
         }
-        SettingKind::TierName => Ok(lower),
+        SettingKind::RegionName if is_none => Ok(setting.default.to_owned()),
+        SettingKind::TierName | SettingKind::RegionName => Ok(lower),
         SettingKind::Networks => {
             AllowList::parse(text).map(|list| list.to_string()).map_err(|error| error.to_string())
         }

@@ -182,6 +182,7 @@ impl AdminStatement for AlterSettings {
             .await?;
         check_features(&before, owner.scope(), changes)?;
         archive_settings::check_changes(session, &before, changes).await?;
+        super::geo::check_changes(session, &before, owner, changes).await?;
         let command = match parameters.is_empty() {
             true => before.change_settings(owner, changes, session.context.now_ms()),
             false => before.change_stored(owner, stored(changes, parameters)),

@@ -27,6 +27,13 @@ impl AdminStatement for DropServer {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let server = lookup::server(&map, &self.name)?;
+        if let Some(geo) = map.geo(server).filter(|geo| geo.follows()) {
+            return Err(SqlError::wrong_state(format!(
+                "region \"{}\" owns server \"{}\"",
+                geo.region, self.name
+            ))
+            .hint("There, ALTER SERVER … RESET geo deletes these copies."));
+        }
         if let Some(database) = map.databases_of(server).next() {
             return Err(SqlError::from(CommandError::ServerNotEmpty(self.name.clone()))
                 .hint(format!("Begin with DROP DATABASE {}.", map.full_name(database))));

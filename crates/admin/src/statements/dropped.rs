@@ -119,14 +119,13 @@ impl DroppedChoice {
 async fn show_dropped(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
     let map = session.fresh_map().await;
     let keep_ms = u64::from(map.integer_setting(SettingOwner::Cluster, &KEEP_DROPPED_S)) * 1_000;
-    let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
+    let row = |kept @ DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
+        let until = if kept.is_surplus() { "never".to_owned() } else { iso8601(at_ms + keep_ms) };
         let server = map.servers.get(&record.server).map(|server| server.name.clone()).unwrap_or_default();
         let nodes =
             Vec::from_iter(record.replicas.values().map(|replica| map.name_of(replica.node))).join(",");
         let (name, id) = (record.name.clone(), record.id.to_string());
-        [server, name, id, iso8601(*at_ms), by.clone(), iso8601(at_ms + keep_ms), nodes]
-            .map(Into::into)
-            .into()
+        [server, name, id, iso8601(*at_ms), by.clone(), until, nodes].map(Into::into).into()
     };
     Ok(map.tenants.dropped_by_age().into_iter().map(row).collect())
 }

@@ -21,6 +21,7 @@ mod explain_failover;
 mod explain_placement;
 mod failpoint;
 mod force_recover;
+mod geo;
 mod move_replica;
 mod objective;
 mod operators;
@@ -201,6 +202,11 @@ pub const STATEMENTS: &[StatementSpec] = &[
     regions::CREATE,
     regions::SHOW,
     regions::DROP,
+    geo::SHOW,
+    geo::SWITCH_SERVER,
+    geo::SWITCH_REGION,
+    geo::FORCE,
+    geo::DRILL,
     remove_node::SPEC,
     remove_node::CANCEL,
     upgrade::FINISH,

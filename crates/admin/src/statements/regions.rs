@@ -1,13 +1,13 @@
 //! `CREATE REGION`, `SHOW REGIONS` and `DROP REGION`: pairing with other clusters.
 
 use super::StatementSpec;
-use crate::context::RegionProbe;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, JoinToken, REGION_PREFIX, parse_validity};
+use quorate_geo::RegionProbe;
 use quorate_model::regions::{Region, RegionCommand};
 use quorate_model::{Command, Feature, SqlError};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub const CREATE: StatementSpec = StatementSpec {
     permission: Permission::ADMIN,
     syntax: "CREATE REGION name [VALID '24h' | TOKEN 'token']",
     help: "pairs two clusters, each of which names the other. The first gets a token, and the second gives it. \
-        Pairing copies no data",
+        ALTER SERVER s SET geo then copies a server",
     example: "CREATE REGION west",
     parse: parse_create,
 };
@@ -30,7 +30,7 @@ pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "REGION"],
     permission: Permission::ADMIN,
     syntax: "DROP REGION name",
-    help: "ends a pairing on this side, or revokes its token",
+    help: "ends a pairing on this side, or revokes its token. The servers that this region owns go on without copies",
     example: "DROP REGION west",
     parse: |cursor| Ok(Arc::new(DropRegion(cursor.name("the name of a region")?))),
 };
@@ -42,7 +42,7 @@ const COLUMNS: &[Column] = &[
     text("state", "connected, unreachable, refused, invited, expired or incomplete."),
     text("calls_us", "Its name for this cluster."),
     text("version", "Of the node that answered."),
-    float("call_ms", "The time of the call, with its handshake."),
+    float("call_ms", "The time of the call."),
     text("addresses", "Peer ports of its nodes. They are kept up to date."),
     text("detail", "Why it is not connected, and what to do."),
 ];
@@ -81,7 +81,7 @@ impl AdminStatement for InviteRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.current_map().await?.require(Some(Feature::Regions), "CREATE REGION")?;
         let expires_ms = self.valid.map(|valid| session.context.now_ms() + valid.as_millis() as u64);
-        let token = session.context.invite_region(&self.name, expires_ms).await?;
+        let token = session.geo()?.invite(&self.name, session.context.generate_token(), expires_ms).await?;
         session
             .notice(
                 "in the other cluster, name this one and give the token: CREATE REGION name TOKEN '…'"
@@ -108,7 +108,7 @@ impl std::fmt::Debug for PairRegion {
 impl AdminStatement for PairRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.current_map().await?.require(Some(Feature::Regions), "CREATE REGION")?;
-        session.context.pair_region(&self.name, &self.token).await?;
+        session.geo()?.pair(&self.name, &self.token).await?;
         Ok(StatementResult::Done("CREATE REGION"))
     }
 }
@@ -140,7 +140,8 @@ fn state(region: &Region, probe: Option<&RegionProbe>, now_ms: u64) -> (&'static
 }
 
 async fn show_regions(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
-    let (map, probes) = (session.fresh_map().await, session.context.probe_regions().await);
+    let map = session.fresh_map().await;
+    let probes = if map.regions.all.is_empty() { Default::default() } else { session.geo()?.probe().await };
     let rows = map.regions.all.iter().map(|(name, region)| {
         let (peer, probe) = (region.0.peer.as_ref(), probes.get(name));
         let (state, detail) = state(&region.0, probe, session.context.now_ms());

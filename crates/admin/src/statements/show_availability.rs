@@ -123,7 +123,9 @@ impl Scope {
         };
         let servers = map.servers.values().filter(|s| server.is_none_or(|name| *name == s.name));
         let mut chosen: BTreeMap<_, _> = servers.map(|s| (s.id, (s, Vec::new()))).collect();
-        for database in databases.into_iter().filter(|d| d.phase != Phase::Dropping) {
+        for database in
+            databases.into_iter().filter(|d| !matches!(d.phase, Phase::Dropping | Phase::Following))
+        {
             chosen.entry(database.server).and_modify(|(_, own)| own.push(database));
         }
         let mut chosen: Vec<_> = chosen.into_values().collect();

@@ -15,7 +15,10 @@ pub const SPEC: StatementSpec =
 const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
     text("database", "The database's name."),
-    text("phase", "creating, stable, joint, electing, promoting, switching, quorum lost or dropping."),
+    text(
+        "phase",
+        "creating, stable, joint, electing, promoting, switching, quorum lost, dropping, following or handing over.",
+    ),
     text("epoch", "The current epoch."),
     text("primary", "The primary's node. NULL during an election."),
     text("secondaries", "The nodes of the other voting replicas, comma-separated."),
@@ -58,8 +61,11 @@ fn row(
     let primary = shown_primary(database);
     let report = primary.and_then(|p| reports.get(&p));
     let open = report.is_some_and(|r| is_open(database, r.gate));
-    let secondaries: Vec<String> =
-        database.current.members().filter(|r| Some(*r) != primary).filter_map(name_of).collect();
+    let secondaries: Vec<String> = database
+        .copies()
+        .filter(|r| (database.is_following() || database.current.contains(*r)) && Some(*r) != primary)
+        .filter_map(name_of)
+        .collect();
     vec![
         map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
         database.name.as_str().into(),

@@ -52,7 +52,9 @@ async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, Sql
 }
 
 fn role(database: &Database, replica: ReplicaId) -> &'static str {
-    if shown_primary(database) == Some(replica) {
+    if database.is_following() {
+        "follower"
+    } else if shown_primary(database) == Some(replica) {
         "primary"
     } else if database.members().contains(&replica) {
         "secondary"

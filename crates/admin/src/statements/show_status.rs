@@ -26,7 +26,10 @@ pub const SPEC: StatementSpec = show!(
 const NO_LEADER: &str = "waiting for a leader";
 
 const COLUMNS: &[Column] = &[
-    text("subject", "cluster for the first row, then node or database."),
+    text(
+        "subject",
+        "cluster for the first row, then node, database, or geo for its copies in another region.",
+    ),
     text("name", "Its name."),
     text(
         "severity",
@@ -88,7 +91,9 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let mut found = with_survey(context, &map, has_majority, complaints).await;
+    let (mut found, of_regions) =
+        tokio::join!(with_survey(context, &map, has_majority, complaints), geo_complaints(context, &map));
+    found.extend(of_regions);
     found.sort_by_key(|(severity, _)| Reverse(*severity));
     let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
     let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
@@ -117,6 +122,28 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
     let first = vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
     Ok([first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect())
+}
+
+async fn geo_complaints(context: &dyn AdminContext, map: &PartitionMap) -> Vec<(Severity, ResultRow)> {
+    let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return Vec::new() };
+    let row = |row: quorate_geo::GeoRow| {
+        let Complaint { severity, state, detail } = crate::problems::of_geo(&row)?;
+        let name = row.database.map_or(row.server.clone(), |database| format!("{}.{database}", row.server));
+        let copies = row.copies.map(|copies| format!("{copies}/3"));
+        Some((
+            severity,
+            vec![
+                "geo".into(),
+                name.into(),
+                severity.name().into(),
+                state.into(),
+                Null,
+                copies.into(),
+                detail.into(),
+            ],
+        ))
+    };
+    geo.rows().await.unwrap_or_default().into_iter().filter_map(row).collect()
 }
 
 fn size(map: &PartitionMap) -> String {

@@ -40,6 +40,8 @@ const COLUMNS: &[Column] = &[
     int("bytes_received", "From its clients."),
     int("bytes_sent", "To its clients."),
     int("server_id", "Tells a server from a dropped one of the same name."),
+    int("geo_seed_bytes", "Base backups that went to or came from another region, as compressed."),
+    int("geo_wal_bytes", "WAL that did."),
 ];
 
 #[derive(Debug)]
@@ -56,6 +58,7 @@ fn row(day: Day, server: ServerId, usage: &ServerUsage) -> ResultRow {
     row.extend([scaled(CpuMs, 1e3), scaled(SessionMs, 3.6e6), scaled(StorageKbSeconds, 1_048_576.0 * 3.6e3)]);
     row.extend([WalBytes, Transactions, BytesReceived, BytesSent].map(|counter| usage.get(counter).into()));
     row.push(server.0.into());
+    row.extend([GeoSeedBytes, GeoWalBytes].map(|counter| usage.get(counter).into()));
     row
 }
 

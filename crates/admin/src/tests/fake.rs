@@ -196,16 +196,8 @@ impl AdminContext for FakeCluster {
         self.usable_nodes().into_iter().map(report).collect()
     }
 
-    async fn invite_region(&self, _: &str, _: Option<u64>) -> Result<JoinToken, SqlError> {
-        Ok(self.generate_token())
-    }
-
-    async fn pair_region(&self, _: &str, _: &JoinToken) -> Result<(), SqlError> {
-        Err(SqlError::unavailable("no node of the other cluster answers"))
-    }
-
-    async fn probe_regions(&self) -> BTreeMap<String, crate::context::RegionProbe> {
-        BTreeMap::new()
+    fn geo(&self) -> Option<quorate_geo::Geo> {
+        None
     }
 
     async fn record_usage(&self) -> Vec<NodeId> {

@@ -38,6 +38,11 @@ impl Branch {
         self.catalogue_of(self.list_behind(self.list("base", None).await?, None).await?, None).await
     }
 
+    /// Only the log from one segment on, for a reader that follows it.
+    pub async fn catalogue_from(&self, from: SegmentId) -> ArchiveResult<Catalogue> {
+        self.catalogue_of(self.list_log(Some(from)).await?, Some(from)).await
+    }
+
     /// Without the log.
     pub(crate) async fn catalogue_of_bases(&self) -> ArchiveResult<Catalogue> {
         let objects = [self.list("base", None).await?, self.list("pack", None).await?].concat();

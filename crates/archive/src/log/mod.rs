@@ -1,5 +1,5 @@
 //! The way of the log from a standby's `pg_wal` into the archive.
 
 pub mod archiver;
-mod local;
-pub(crate) mod walker;
+pub mod local;
+pub mod walker;

@@ -3,8 +3,6 @@
 mod files;
 mod log_reader;
 mod stop;
-mod upstream;
-mod wire;
 
 use crate::base::manifest::BaseManifest;
 use crate::branch::Branch;
@@ -13,14 +11,16 @@ use crate::error::{ArchiveError, ArchiveResult};
 use crate::names::{BaseId, ObjectName};
 use crate::planner::RestorePlan;
 use crate::timelines::Timelines;
+use crate::upstream::{Standby, UpstreamEnd, WalFeed, WalSink};
 use quorate_model::Lsn;
+use quorate_model::Timeline;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
-use upstream::ArchiveUpstream;
 
 pub use files::RestoreProgress;
+pub use log_reader::ArchivedLogReader;
 
 pub struct Restore {
     branch: Branch,
@@ -94,7 +94,63 @@ impl Restore {
     /// Is the standby's primary until it is dropped, or the archive fails. After that it can be called again.
     /// It asks for no password, so only the instance may be able to reach the socket.
     pub async fn serve(&self, listener: &UnixListener) -> ArchiveError {
-        let Restore { branch, catalogue, timelines, end, replayed, .. } = self;
-        ArchiveUpstream { branch, catalogue, timelines, end: *end, replayed }.serve(listener).await
+        let mut accepted = listener.accept().await;
+        loop {
+            let mut standby = match accepted {
+                Ok((socket, _)) => Standby::new(socket),
+                Err(source) => return ArchiveError::File { path: "the upstream's socket".into(), source },
+            };
+            let serve = async {
+                standby.read_startup().await?;
+                standby.serve(self).await
+            };
+            // A standby has one connection, so a new one replaces it, however that has got stuck.
+            accepted = tokio::select! {
+                next = listener.accept() => next,
+                Err(end) = serve => match end {
+                    UpstreamEnd::Feed(error) => return error,
+                    UpstreamEnd::StandbyLeft => listener.accept().await,
+                },
+            };
+        }
+    }
+}
+
+impl WalFeed for Restore {
+    /// The restore goes on as soon as the standby reports the end.
+    const KEEPALIVE_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
+
+    fn facts(&self) -> crate::branch::BranchFacts {
+        self.branch.facts
+    }
+
+    fn timelines(&self) -> Timelines {
+        self.timelines.clone()
+    }
+
+    fn newest_timeline(&self) -> Timeline {
+        self.timelines.current()
+    }
+
+    fn end(&self) -> Lsn {
+        self.end
+    }
+
+    async fn read(&self, from: Lsn, timeline: Timeline, to: WalSink) -> ArchiveResult<()> {
+        let Some(end) = self.timelines.end_of(timeline).filter(|end| from <= *end) else {
+            return Err(ArchiveError::Diverged(format!(
+                "the standby asks for {from} on timeline {timeline}"
+            )));
+        };
+        let mut reader =
+            ArchivedLogReader::new(&self.branch, self.catalogue.clone(), from..end.min(self.end));
+        while let Some((start, bytes)) = reader.next(|_| ()).await? {
+            to.send(start.max(from), bytes.slice((from.since(start) as usize).min(bytes.len())..)).await;
+        }
+        Ok(())
+    }
+
+    fn note_report(&self, _: Lsn, replayed: Lsn) {
+        self.replayed.send_replace(replayed);
     }
 }

@@ -47,7 +47,7 @@ pub struct StoreAddress {
 }
 
 impl StoreAddress {
-    fn of(kind: StoreKind, bucket: &str, prefix: &str) -> StoreAddress {
+    pub(super) fn of(kind: StoreKind, bucket: &str, prefix: &str) -> StoreAddress {
         let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
         let (endpoint, region, account, credentials, kms_key, storage_class) = Default::default();
         let (is_conditional, is_virtual_hosted) = (true, false);

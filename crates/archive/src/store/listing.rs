@@ -15,7 +15,7 @@ const MAX_RESUMPTIONS: u32 = 30;
 /// Names that are held in memory while a folder is emptied.
 const DELETE_BATCH: usize = 100_000;
 
-pub(crate) struct ListedFile {
+pub struct ListedFile {
     /// Below the folder that was listed.
     pub path: String,
     pub bytes: u64,
@@ -36,13 +36,17 @@ impl ArchiveStore {
     }
 
     /// At most `most` of what `keep` makes of the files whose names sort behind `after`.
-    pub(crate) async fn list_as<T>(
+    pub async fn list_as<T>(
         &self,
         folder: &str,
         after: Option<&str>,
         most: usize,
         keep: impl Fn(ListedFile) -> Option<T>,
     ) -> ArchiveResult<Vec<T>> {
+        if let Some(reader) = &self.reader {
+            let files = self.patiently(|| reader.list(folder, after)).await?;
+            return Ok(files.into_iter().filter_map(keep).take(most).collect());
+        }
         let list = || async {
             let (mut kept, mut failures, mut position) = (Vec::new(), 0, Position::default());
             let first = after.map(|name| self.locate(&format!("{folder}/{name}")));

@@ -11,7 +11,7 @@ use address::{StoreAddress, StoreKind};
 use bytes::Bytes;
 use credentials::StoreCredentials;
 use futures::{StreamExt, TryStreamExt};
-pub(crate) use listing::ListedFile;
+pub use listing::ListedFile;
 use object_store::path::Path;
 use object_store::{Attribute, ObjectStore, ObjectStoreExt, PutMode, PutOptions};
 use parking_lot::Mutex;
@@ -49,6 +49,17 @@ pub(crate) enum PutKind {
     Unconfirmed,
 }
 
+/// Reads a store on behalf of a cluster that may not reach it.
+pub trait StoreReader: Send + Sync + 'static {
+    fn get<'a>(&'a self, path: &'a str) -> futures::future::BoxFuture<'a, ArchiveResult<Bytes>>;
+    /// The files below `folder` whose names sort behind `after`.
+    fn list<'a>(
+        &'a self,
+        folder: &'a str,
+        after: Option<&'a str>,
+    ) -> futures::future::BoxFuture<'a, ArchiveResult<Vec<ListedFile>>>;
+}
+
 /// With whether it sends checksums.
 type Connection = (StoreCredentials, Arc<dyn ObjectStore>, bool);
 
@@ -61,6 +72,8 @@ pub struct ArchiveStore {
     /// Why the last read is being repeated.
     trouble: Mutex<Option<String>>,
     is_marked: bool,
+    /// Takes the place of the address.
+    reader: Option<Arc<dyn StoreReader>>,
     /// Only once the store has demanded them, because others refuse them.
     sends_checksums: AtomicBool,
     pub(crate) segment_uploads: Semaphore,
@@ -78,9 +91,16 @@ impl ArchiveStore {
             patience,
             trouble,
             is_marked: false,
+            reader: None,
             sends_checksums,
             segment_uploads: Semaphore::new(SEGMENT_UPLOADS),
         }
+    }
+
+    /// One that can only be read.
+    pub fn read_by(reader: Arc<dyn StoreReader>) -> ArchiveStore {
+        let nowhere = StoreAddress::of(StoreKind::Directory(Default::default()), "", "");
+        ArchiveStore { reader: Some(reader), ..ArchiveStore::new(nowhere, BTreeMap::new()) }
     }
 
     /// For one that has had [`ArchiveStore::mark`]: without the mark, every call fails.
@@ -143,6 +163,9 @@ impl ArchiveStore {
 
     /// Reads the credentials each time, so that a renewed file needs no restart.
     async fn connect(&self) -> ArchiveResult<Connection> {
+        if self.reader.is_some() {
+            return Err(ArchiveError::Address("another region's archive can only be read".to_owned()));
+        }
         let (address, environment) = (self.address.clone(), self.environment.clone());
         if self.is_marked {
             self.check_mounted(DATABASES).await?;
@@ -229,7 +252,10 @@ impl ArchiveStore {
         }
     }
 
-    pub(crate) async fn get(&self, path: &str) -> ArchiveResult<Bytes> {
+    pub async fn get(&self, path: &str) -> ArchiveResult<Bytes> {
+        if let Some(reader) = &self.reader {
+            return self.patiently(|| reader.get(path)).await;
+        }
         let get = async |client: Arc<dyn ObjectStore>, place: Path| match client.get(&place).await? {
             found if found.meta.size > OBJECT_LIMIT_BYTES => Ok(None),
             found => found.bytes().await.map(Some),

@@ -49,6 +49,12 @@ pub fn default_directory() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(home).join(".local/share/quorate/demo"))
 }
 
+/// `home` is a node's directory.
+pub fn start_command(home: &Path) -> String {
+    let program = std::env::current_exe().map_or("quorate".into(), |p| p.display().to_string());
+    format!("{program} node --config {}", home.join("node.toml").display())
+}
+
 impl DemoLayout {
     pub fn prepare(directory: &Path, count: u16, base_port: u16, fresh: bool) -> anyhow::Result<DemoLayout> {
         ensure!((1024..=65_000).contains(&base_port), "--base-port must be between 1024 and 65000");
@@ -122,11 +128,6 @@ impl DemoLayout {
         self.directory.join(&config.name)
     }
 
-    pub fn start_command(&self, name: &str) -> String {
-        let program = std::env::current_exe().map_or("quorate".into(), |p| p.display().to_string());
-        format!("{program} node --config {}", self.directory.join(name).join("node.toml").display())
-    }
-
     pub fn json(&self) -> PathBuf {
         self.directory.join("demo.json")
     }
@@ -183,6 +184,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         tls: TlsConfig::default(),
         data_dir: home.join("data"),
         wal_dir: None,
+        region_advertise: None,
         run_dir: run_dir(&home),
         tls_dir: home.join("tls"),
         cluster_key_file: directory.join("cluster.key"),

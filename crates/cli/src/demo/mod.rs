@@ -3,6 +3,7 @@
 mod layout;
 mod leftovers;
 mod nodes;
+mod regions;
 mod setup;
 
 use anyhow::Context;
@@ -23,6 +24,9 @@ pub struct DemoArgs {
     /// Number of nodes, 3 to 9.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=9))]
     nodes: u16,
+    /// 2 starts two such clusters, east and west, and keeps copies of the database in both.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=2))]
+    regions: u16,
     /// Directory for all files; a demo that exists there is resumed. Default: ~/.local/share/quorate/demo (or
     /// under XDG_DATA_HOME); for root, /var/lib/quorate/demo.
     #[arg(long)]
@@ -36,6 +40,9 @@ pub struct DemoArgs {
     /// Do not set up the archive, which otherwise is the folder `archive` of the directory.
     #[arg(long, env = "QUORATE_DEMO_NO_ARCHIVE", value_parser = clap::builder::FalseyValueParser::new())]
     no_archive: bool,
+    /// Create no database, so that a test can make this cluster another's follower.
+    #[arg(long, hide = true, env = "QUORATE_DEMO_NO_DATABASE")]
+    no_database: bool,
     /// Write the directory's files and exit, so that a test can edit them before the first start.
     #[arg(long, hide = true)]
     prepare_only: bool,
@@ -44,37 +51,56 @@ pub struct DemoArgs {
 pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     let began = Instant::now();
     let progress = |text: &str| print_line(&format!("[{:5.1} s] {text}", began.elapsed().as_secs_f64()));
-    let directory = match options.dir {
+    let directory = match &options.dir {
         Some(given) => std::path::absolute(given)?,
+        None if options.regions > 1 => layout::default_directory()?.with_file_name("demo-regions"),
         None => layout::default_directory()?,
     };
     // Check before creating or deleting anything.
+    anyhow::ensure!(
+        options.regions == 1 || !options.no_archive,
+        "a second region is seeded from the archive"
+    );
     Postgres::locate(None)?;
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
         OsUser::for_instances()?.check_reaches(there)?;
     }
-    let layout = DemoLayout::prepare(&directory, options.nodes, options.base_port, options.fresh)
-        .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))?;
+    let places = match options.regions {
+        1 => vec![(directory.clone(), options.base_port)],
+        _ => regions::places(&directory, options.base_port),
+    };
+    let prepare = |(directory, port): &(PathBuf, u16)| {
+        DemoLayout::prepare(directory, options.nodes, *port, options.fresh)
+            .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))
+    };
+    let layouts = places.iter().map(prepare).collect::<anyhow::Result<Vec<_>>>()?;
     if options.prepare_only {
         return Ok(());
     }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    layout.remove_json()?;
-    leftovers::stop_leftovers(&layout.directory, &progress).await?;
-    layout.check_ports()?;
-    progress(&format!("starting {} nodes in {}", options.nodes, directory.display()));
-    let mut nodes = DemoNodes::start(&layout)?;
+    for layout in &layouts {
+        layout.remove_json()?;
+        leftovers::stop_leftovers(&layout.directory, &progress).await?;
+        layout.check_ports()?;
+        progress(&format!("starting {} nodes in {}", options.nodes, layout.directory.display()));
+    }
+    let mut nodes = DemoNodes::start(&layouts)?;
     let ready = async {
-        nodes.wait_ready(&layout).await?;
+        nodes.wait_ready(&layouts).await?;
         progress("all nodes are ready");
-        setup::bring_up(&layout, &progress).await?;
-        if !options.no_archive
-            && let Err(error) = setup::archive(&layout, &progress).await
-        {
-            progress(&format!("the demo has no backups: {error:#}"));
+        if !options.no_database {
+            setup::bring_up(&layouts[0], &progress).await?;
         }
-        nodes.write_json(&layout)?;
+        for layout in layouts.iter().filter(|_| !options.no_archive) {
+            if let Err(error) = setup::archive(layout, &progress).await {
+                progress(&format!("the demo has no backups: {error:#}"));
+            }
+        }
+        if let [east, west] = &layouts[..] {
+            regions::pair(east, west, &progress).await?;
+        }
+        layouts.iter().try_for_each(|layout| nodes.write_json(layout))?;
         Ok(true)
     };
     let outcome = tokio::select! {
@@ -83,7 +109,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
             Err(_) => Err(anyhow::anyhow!(
                 "the demo was not ready after {} s; hint: see the nodes' logs, {}/n*/log",
                 START_LIMIT.as_secs(),
-                directory.display()
+                layouts[0].directory.display()
             )),
         },
         _ = interrupt.recv() => Ok(false),
@@ -97,8 +123,12 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         }
     }
     progress("the database is open");
+    let welcome = match &layouts[..] {
+        [east, west] => regions::welcome([east, west], &nodes),
+        _ => setup::welcome(&layouts[0], &nodes),
+    };
     // The reader of stdout may have exited.
-    let _ = writeln!(std::io::stdout(), "{}\nready", setup::welcome(&layout, &nodes));
+    let _ = writeln!(std::io::stdout(), "{welcome}\nready");
     loop {
         tokio::select! {
             _ = interrupt.recv() => break,
@@ -107,15 +137,17 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
                 "{} ended ({}); to start it again: {}",
                 ended.name,
                 ended.status,
-                layout.start_command(&ended.name)
+                layout::start_command(&ended.home)
             )),
         }
     }
     progress("stopping");
-    let forgotten = layout.remove_json();
+    let forgotten = layouts.iter().try_for_each(DemoLayout::remove_json);
     nodes.stop().await;
     // Nodes that were started again by hand belong to the demo as well.
-    leftovers::stop_leftovers(&layout.directory, &progress).await?;
+    for layout in &layouts {
+        leftovers::stop_leftovers(&layout.directory, &progress).await?;
+    }
     progress("stopped; the data stays");
     forgotten
 }

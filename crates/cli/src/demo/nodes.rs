@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use quorate_node::pid_file::pid_line;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -13,21 +14,23 @@ use tokio::sync::mpsc;
 /// A node's process that ended by itself.
 pub struct NodeExit {
     pub name: String,
+    pub home: PathBuf,
     pub status: String,
 }
 
 pub struct DemoNodes {
-    pids: Vec<(String, u32)>,
+    /// By each node's directory.
+    pids: Vec<(PathBuf, u32)>,
     ends: mpsc::Receiver<NodeExit>,
     running: tokio_util::task::TaskTracker,
 }
 
 impl DemoNodes {
-    pub fn start(layout: &DemoLayout) -> anyhow::Result<DemoNodes> {
+    pub fn start(layouts: &[DemoLayout]) -> anyhow::Result<DemoNodes> {
         let (sender, ends) = mpsc::channel(64);
         let running = tokio_util::task::TaskTracker::new();
         let mut pids = Vec::new();
-        for config in &layout.nodes {
+        for (layout, config) in layouts.iter().flat_map(|of| of.nodes.iter().map(move |node| (of, node))) {
             let home = layout.home(config);
             let log = fs::OpenOptions::new().create(true).append(true).open(home.join("log"))?;
             let mut command = Command::new(std::env::current_exe()?);
@@ -51,28 +54,28 @@ impl DemoNodes {
             let mut child = command.spawn()?;
             let pid = child.id().context("the node ended at once")?;
             fs::write(home.join("pid"), pid_line(pid))?;
-            pids.push((config.name.clone(), pid));
+            pids.push((home.clone(), pid));
             let (sender, name) = (sender.clone(), config.name.clone());
             running.spawn(async move {
                 let status = child.wait().await.map_or_else(|e| e.to_string(), |s| s.to_string());
                 // The receiver is gone when the demo is stopping.
-                let _ = sender.send(NodeExit { name, status }).await;
+                let _ = sender.send(NodeExit { name, home, status }).await;
             });
         }
         Ok(DemoNodes { pids, ends, running })
     }
 
-    pub fn pid(&self, name: &str) -> Option<u32> {
-        self.pids.iter().find(|(n, _)| n == name).map(|(_, pid)| *pid)
+    pub fn pid(&self, home: &Path) -> Option<u32> {
+        self.pids.iter().find(|(known, _)| known == home).map(|(_, pid)| *pid)
     }
 
     /// Returns when every node serves. One that was drained before the last stop still is.
-    pub async fn wait_ready(&mut self, layout: &DemoLayout) -> anyhow::Result<()> {
+    pub async fn wait_ready(&mut self, layouts: &[DemoLayout]) -> anyhow::Result<()> {
         let serves = |(is_ok, body): (bool, String)| is_ok || body.contains(r#""status":"drained""#);
-        for config in &layout.nodes {
+        for config in layouts.iter().flat_map(|layout| &layout.nodes) {
             while !quorate_node::http::get(config.listen.http, "/healthz").await.is_ok_and(serves) {
                 if let Ok(ended) = self.ends.try_recv() {
-                    let log = layout.directory.join(&ended.name).join("log");
+                    let log = ended.home.join("log");
                     let text = fs::read_to_string(&log).unwrap_or_default();
                     let last: Vec<&str> = text.lines().rev().take(3).collect();
                     bail!(
@@ -108,7 +111,7 @@ impl DemoNodes {
                     "admin": c.listen.admin.to_string(),
                     "http": c.listen.http.to_string(),
                     "peer": c.listen.peer.to_string(),
-                    "pid": self.pid(&c.name),
+                    "pid": self.pid(&layout.home(c)),
                     "data_dir": c.data_dir,
                 })
             })
@@ -126,12 +129,12 @@ impl DemoNodes {
 
     /// SIGTERM, a bounded wait, SIGKILL; returns when no node is left.
     pub async fn stop(&mut self) {
-        let signal = |name: &str, pid: u32, signal: Signal| {
+        let signal = |name: &Path, pid: u32, signal: Signal| {
             let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
             if let Some(pid) = pid {
                 // It may have ended meanwhile.
                 let _ = kill_process(pid, signal);
-                tracing::debug!(name, ?signal, "signalled");
+                tracing::debug!(?name, ?signal, "signalled");
             }
         };
         // Only this process reaps its children, so a pid is not reused while its waiter runs.
@@ -153,7 +156,7 @@ impl DemoNodes {
         }
     }
 
-    fn alive(&self) -> Vec<(String, u32)> {
+    fn alive(&self) -> Vec<(PathBuf, u32)> {
         self.pids.iter().filter(|(_, pid)| is_quorate(*pid)).cloned().collect()
     }
 

@@ -12,10 +12,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-const PAUSE: Duration = Duration::from_millis(50);
+pub const PAUSE: Duration = Duration::from_millis(50);
 const FIRST_BACKUP_WAIT: Duration = Duration::from_secs(15);
 
-async fn connect(url: &str) -> anyhow::Result<Client> {
+pub async fn connect(url: &str) -> anyhow::Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
@@ -25,7 +25,7 @@ async fn connect(url: &str) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-async fn rows(client: &Client, statement: &str) -> anyhow::Result<Vec<SimpleQueryRow>> {
+pub async fn rows(client: &Client, statement: &str) -> anyhow::Result<Vec<SimpleQueryRow>> {
     let messages = client.simple_query(statement).await.with_context(|| statement.to_owned())?;
     Ok(messages
         .into_iter()
@@ -39,6 +39,10 @@ async fn rows(client: &Client, statement: &str) -> anyhow::Result<Vec<SimpleQuer
 /// Creates what is not there yet and returns when the database takes writes.
 pub async fn bring_up(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::Result<()> {
     let admin = connect(&layout.admin_url()).await?;
+    // The other region may own it.
+    if rows(&admin, "SHOW GEO").await.is_ok_and(|all| all.iter().any(|r| r.get("server") == Some("demo"))) {
+        return Ok(());
+    }
     let app = async || {
         let all = rows(&admin, "SHOW DATABASES").await?;
         let is_ours =
@@ -121,8 +125,7 @@ fn is_not_admitted(error: &anyhow::Error) -> bool {
     code.is_some_and(|code| code.code().starts_with("28"))
 }
 
-/// The table, the connection string, and three things to try.
-pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
+pub fn table_of(layout: &DemoLayout, nodes: &DemoNodes) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "client", "admin", "http", "pid", "data"]);
@@ -132,11 +135,16 @@ pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
             c.listen.client.to_string(),
             c.listen.admin.to_string(),
             c.listen.http.to_string(),
-            nodes.pid(&c.name).map_or_else(String::new, |p| p.to_string()),
+            nodes.pid(&layout.home(c)).map_or_else(String::new, |p| p.to_string()),
             c.data_dir.display().to_string(),
         ]);
     }
-    let (url, admin) = (layout.url(), layout.admin_url());
+    table
+}
+
+/// The table, the connection string, and three things to try.
+pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
+    let (table, url, admin) = (table_of(layout, nodes), layout.url(), layout.admin_url());
     format!(
         "{table}\n\n\
          connect:  {url}   (any node's client port will do)\n\

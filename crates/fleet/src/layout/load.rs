@@ -30,6 +30,7 @@ pub(crate) type Amounts = [i64; 4];
 
 impl DatabaseEntry {
     pub fn load(&self, is_primary: bool) -> Amounts {
+        let is_primary = is_primary && !self.is_following;
         // A secondary only replays.
         let cpu = if is_primary { self.millicores } else { self.millicores / 4 };
         [is_primary.into(), cpu as i64, 1, self.bytes as i64]

@@ -72,7 +72,9 @@ pub(crate) struct DatabaseEntry {
     pub promises: [Promised; 2],
     /// A row of [`Layout::fits`].
     pub kind: usize,
-    /// Stable and without an operation.
+    /// Another region owns it, so its first node has a secondary too.
+    pub is_following: bool,
+    /// Stable or following, and without an operation.
     pub is_idle: bool,
     /// Idle, with all its copies, and all of them ready.
     pub is_settled: bool,
@@ -97,6 +99,10 @@ impl NodeEntry {
 impl DatabaseEntry {
     pub fn promise(&self, is_primary: bool) -> Promised {
         self.promises[usize::from(!is_primary)]
+    }
+
+    pub fn has_primary_on(&self, node: usize) -> bool {
+        !self.is_following && self.nodes[0] == node
     }
 
     pub fn is_ready_on(&self, node: usize) -> bool {
@@ -161,12 +167,18 @@ impl<'a> Layout<'a> {
         let down = nodes.iter().filter(|node| self.nodes[**node].state == NodeState::Down);
         unready.extend(down.map(|node| (*node, CopyCondition::Unwell)));
         let objective = self.map.objective(database);
-        let promises = [true, false].map(|is_primary| Promised::default().plus(&objective, is_primary));
-        let is_idle = database.phase == Phase::Stable && database.operation.is_none();
+        let is_following = database.is_following();
+        let promises =
+            [!is_following, false].map(|is_primary| Promised::default().plus(&objective, is_primary));
+        let is_idle = (database.phase == Phase::Stable || is_following) && database.operation.is_none();
         let entry = DatabaseEntry {
             id: database.id,
             server: database.server,
-            is_settled: is_idle && unready.is_empty() && nodes.len() == database.copies as usize,
+            is_following,
+            is_settled: is_idle
+                && !is_following
+                && unready.is_empty()
+                && nodes.len() == database.copies as usize,
             nodes,
             unready,
             bytes: seen.bytes,

@@ -140,11 +140,13 @@ impl PartitionMap {
         let database = self.database(id)?;
         let policy = self.archive_policy(database);
         let is_arranged = self.backups.written(id).is_some_and(|record| record.place.suits(&policy));
-        if is_arranged || matches!(database.phase, Phase::Creating | Phase::Dropping) {
+        if is_arranged || matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following) {
             return Ok(());
         }
+        // The WAL that the other region wrote since would be a gap.
+        let can_go_on = |record: &&ArchiveRecord| !record.is_deleting() && record.handed_over().is_none();
         let former =
-            self.backups.of(id).filter(|record| !record.is_deleting() && record.place.suits(&policy)).last();
+            self.backups.of(id).filter(can_go_on).filter(|record| record.place.suits(&policy)).last();
         let (former, new) = (former.map(|record| record.id), new.filter(|(place, _)| place.suits(&policy)));
         let (server_id, name) = (database.server, database.name.clone());
         let is_full = self.backups.archives.len() >= MAX_ARCHIVES_OF_SERVER
@@ -180,7 +182,9 @@ impl PartitionMap {
         let (policy, name) = (self.archive_policy(database), database.name.clone());
         let until_ms = now_ms.saturating_add(policy.keep_ms).saturating_add(policy.grace_ms);
         // Each acknowledged commit is on one of them, and each commit on one of them survives an undrop.
-        let is_finishable = is_dropped && database.phase == Phase::Stable && database.current.k == 1;
+        let is_finishable = is_dropped
+            && matches!(database.phase, Phase::Stable | Phase::HandingOver { .. })
+            && database.current.k == 1;
         let unfinished =
             Some(database.current.voters.clone()).filter(|voters| is_finishable && !voters.is_empty());
         for archive in Vec::from_iter(self.backups.of(id).map(|record| record.id)) {

@@ -112,6 +112,9 @@ impl PartitionMap {
             return Ok(CommandResult::Done);
         }
         let mut next = self.database(id)?.clone();
+        if matches!(change, DatabaseChange::HandOver { .. }) && !self.is_draining(&next) {
+            return Err(CommandError::Stale { database: id, expected: version, found });
+        }
         let mut applied = CommandResult::Version(version + 1);
         if let DatabaseChange::AllocateReplica { node } = change {
             self.check_takes_replicas(node)?;

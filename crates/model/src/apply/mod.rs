@@ -6,6 +6,7 @@ mod availability;
 mod databases;
 mod facts;
 mod fleet;
+mod geo;
 mod names;
 mod nodes;
 mod objectives;
@@ -29,7 +30,14 @@ use crate::{
 impl PartitionMap {
     /// Applies one command, or refuses it and changes nothing.
     pub fn apply(&mut self, command: Command) -> Result<CommandResult, CommandError> {
+        self.check_owner(&command)?;
         match command {
+            Command::Access(crate::AccessCommand::AdoptPassword { database, .. })
+                if self.databases.get(&database).is_some_and(|of| self.follows_region(of.server)) =>
+            {
+                self.reset_password(database);
+                Ok(CommandResult::Done)
+            }
             Command::RegisterNode(record) => self.register_node(record),
             Command::CreateServer { name, admin, verifier } => self.create_server(name, admin, verifier),
             Command::DropServer { name } => self.drop_server(&name),
@@ -113,6 +121,7 @@ impl PartitionMap {
                 Ok(CommandResult::Done)
             }
             Command::Region(command) => self.apply_region(command),
+            Command::Geo(command) => self.all_or_nothing(|map| map.apply_geo(command)),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);

@@ -161,7 +161,7 @@ impl PartitionMap {
     }
 
     /// Fails the database's running operation, if it has one. A restore whose result has the name has succeeded.
-    fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), CommandError> {
+    pub(super) fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), CommandError> {
         if let Some(operation) = self.database(id)?.operation {
             let state = match self.running(operation)?.step {
                 OperationStep::Replacing { .. } => OperationState::Done,
@@ -176,6 +176,9 @@ impl PartitionMap {
         let database = self.database(id)?;
         if let Some(operation) = database.operation {
             return Err(CommandError::Busy(operation));
+        }
+        if database.is_following() {
+            return Err(self.not_owned(database.server));
         }
         if database.phase != Phase::Stable {
             return Err(CommandError::WrongPhase(format!(
@@ -244,7 +247,10 @@ impl PartitionMap {
         to: NodeId,
         now_ms: u64,
     ) -> Result<CommandResult, CommandError> {
-        let database = self.idle_database(id)?;
+        let database = match self.database(id)? {
+            database if database.is_following() && database.operation.is_none() => database,
+            _ => self.idle_database(id)?,
+        };
         let target = self.full_name(database);
         self.check_takes_replicas(to)?;
         let node = &self.nodes[&to];

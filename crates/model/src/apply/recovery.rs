@@ -23,7 +23,10 @@ impl PartitionMap {
         for id in Vec::from_iter(self.databases.keys().copied()) {
             let Some(database) = self.databases.get_mut(&id) else { continue };
             database.version += JUMP;
-            if !matches!(database.phase, Phase::Creating | Phase::Dropping) {
+            if !matches!(
+                database.phase,
+                Phase::Creating | Phase::Dropping | Phase::Following | Phase::HandingOver { .. }
+            ) {
                 database.epoch = database.epoch.next_primary();
                 database.epoch.primary += JUMP;
                 database.phase = Phase::Electing { coordinator: survivor };

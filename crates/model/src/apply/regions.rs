@@ -24,6 +24,9 @@ impl PartitionMap {
         match command {
             RegionCommand::Begin { name, key, invitation } => {
                 check_name("region", &name)?;
+                if ["on", "off", "none"].contains(&name.as_str()) {
+                    return Err(CommandError::InvalidName(format!("region name \"{name}\" is reserved")));
+                }
                 match self.regions.all.get(&name) {
                     Some(region) if region.0.peer.is_some() => {
                         return Err(CommandError::AlreadyExists(format!("region \"{name}\"")));
@@ -37,7 +40,7 @@ impl PartitionMap {
                 }
                 self.regions.key.get_or_insert(key);
                 let invitation = invitation.map(|invitation| invitation.0);
-                self.regions.all.insert(name, Extensible(Region { invitation, peer: None }));
+                self.regions.all.insert(name, Extensible(Region { invitation, ..Region::default() }));
             }
             RegionCommand::Accept { token, peer: Extensible(peer), now_ms } => {
                 let name = self
@@ -55,6 +58,7 @@ impl PartitionMap {
                 }
             }
             RegionCommand::Drop(name) => {
+                self.forget_servers_of(&name)?;
                 self.regions.all.remove(&name).ok_or(CommandError::NoSuchRegion(name))?;
                 if self.regions.all.is_empty() {
                     self.regions.key = None;

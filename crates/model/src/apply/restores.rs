@@ -21,7 +21,7 @@ impl PartitionMap {
         self.all_or_nothing(|map| map.record_restore(restore))
     }
 
-    fn all_or_nothing(&mut self, change: impl FnOnce(&mut PartitionMap) -> Applied) -> Applied {
+    pub(super) fn all_or_nothing(&mut self, change: impl FnOnce(&mut PartitionMap) -> Applied) -> Applied {
         let mut next = self.clone();
         let applied = change(&mut next)?;
         *self = next;
@@ -99,7 +99,12 @@ impl PartitionMap {
     }
 
     /// Drops a database with its data kept, and returns its name, which is free at once.
-    fn vacate_name(&mut self, id: DatabaseId, by: String, now_ms: u64) -> Result<String, CommandError> {
+    pub(super) fn vacate_name(
+        &mut self,
+        id: DatabaseId,
+        by: String,
+        now_ms: u64,
+    ) -> Result<String, CommandError> {
         let Database { server, name, .. } = self.database(id)?.clone();
         let server = self.servers.get(&server).map(|server| server.name.clone()).unwrap_or_default();
         self.set_aside(&server, &name, now_ms, by)?;

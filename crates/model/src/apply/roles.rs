@@ -72,7 +72,7 @@ impl ServerRoles {
         id
     }
 
-    fn check(&self) -> Result<(), CommandError> {
+    pub(super) fn check(&self) -> Result<(), CommandError> {
         let (mut names, mut bytes) = (BTreeSet::new(), 0);
         for role in self.roles.values() {
             if role.fields.is_some() && !names.insert(&role.name) {

@@ -64,6 +64,11 @@ impl PartitionMap {
         Ok(CommandResult::Done)
     }
 
+    /// The database gets its server's password, whatever it has.
+    pub(super) fn reset_password(&mut self, id: DatabaseId) {
+        self.access.passwords.insert(id, FormerPassword { verifier: Verifier::default(), is_due: true });
+    }
+
     fn check_room_of(&self, server: &str) -> Result<(), CommandError> {
         let id = self.id_of_server(server.to_owned())?;
         let limit = self.tenants.max_databases_of(id);
@@ -97,7 +102,8 @@ impl PartitionMap {
         let record = Database { operation: None, ..record };
         let kept = DroppedDatabase { record, facts, at_ms: now_ms, by, number: self.last_id };
         self.tenants.dropped.insert(id, kept.into());
-        let all = self.tenants.dropped_by_age();
+        let mut all = self.tenants.dropped_by_age();
+        all.retain(|kept| !kept.is_surplus());
         let of_server = all.iter().filter(|kept| kept.record.server == server).nth(MAX_DROPPED_OF_SERVER);
         if let Some(oldest) = of_server.or(all.get(MAX_DROPPED)).map(|kept| kept.record.id) {
             self.tenants.dropped.remove(&oldest);
@@ -123,13 +129,21 @@ impl PartitionMap {
         }
         self.check_new_name(&kept.record, &name)?;
         let mut record = Database { name, version: kept.record.version + 1, ..kept.record.clone() };
+        if record.is_following() {
+            let all = crate::Configuration::of(record.copies());
+            let all =
+                all.ok_or_else(|| CommandError::Unsafe("it has too few replicas to open".to_owned()))?;
+            record.force_open(all, Some(&kept.facts));
+        }
         record.change(DatabaseChange::Elect { coordinator })?;
         self.databases.insert(id, record);
         let is_new = IS_NEW.entry(true);
-        self.database_facts.insert(id, kept.facts.clone().into_iter().chain([is_new]).collect());
+        let facts =
+            kept.facts.clone().into_iter().filter(|(name, _)| name != crate::regions::servers::IS_SURPLUS.0);
+        self.database_facts.insert(id, facts.chain([is_new]).collect());
         self.availability.add_database(id, now_ms);
         // Its former password must not pass for a change.
-        self.access.passwords.insert(id, FormerPassword { verifier: Verifier(String::new()), is_due: true });
+        self.reset_password(id);
         // At once, so that a drop that follows ends its archive anew.
         self.arrange_archives(id, None, now_ms).map(|()| CommandResult::Done)
     }

@@ -76,7 +76,7 @@ impl Database {
                 self.phase = Phase::Stable;
             }
             DatabaseChange::Elect { coordinator } => {
-                if matches!(self.phase, Phase::Creating | Phase::Dropping) {
+                if matches!(self.phase, Phase::Creating | Phase::Dropping | Phase::Following) {
                     return Err(wrong_phase(self, "elect a primary"));
                 }
                 self.epoch = self.epoch.next_primary();
@@ -130,6 +130,18 @@ impl Database {
                 self.current = Configuration::lone(survivor);
                 self.previous.clear();
                 self.phase = Phase::Electing { coordinator };
+            }
+            DatabaseChange::HandOver { coordinator, current, end } => {
+                if self.phase != (Phase::Electing { coordinator })
+                    || !self.previous.is_empty()
+                    || current.is_lone()
+                {
+                    return Err(wrong_phase(self, "be handed over"));
+                }
+                if current.primary != self.current.primary {
+                    self.primary_since = self.epoch.term();
+                }
+                (self.current, self.phase) = (current, Phase::HandingOver { end });
             }
             DatabaseChange::Switch { coordinator, to } => {
                 if self.phase != Phase::Stable {

@@ -92,7 +92,7 @@ impl Availability {
     }
 
     fn measured_since(&self, database: &Database) -> Option<u64> {
-        let exists = !matches!(database.phase, Phase::Creating | Phase::Dropping);
+        let exists = !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following);
         self.databases.get(&database.id).map(|log| log.since_ms).or(self.since_ms).filter(|_| exists)
     }
 

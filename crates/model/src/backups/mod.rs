@@ -320,6 +320,12 @@ impl ArchiveRecord {
         matches!(self.life, ArchiveLife::Deleting { .. })
     }
 
+    /// Where its WAL ends, if its database went to the other region by a planned switch.
+    pub fn handed_over(&self) -> Option<(crate::Timeline, Lsn)> {
+        let (timeline, end) = self.facts.get(crate::regions::servers::HANDED_OVER)?.split_once(' ')?;
+        Some((crate::Timeline(timeline.parse().ok()?), end.parse().ok()?))
+    }
+
     /// The voters of a dropped database that have yet to store the end of their log.
     pub fn unfinished_voters(&self) -> usize {
         match &self.life {

@@ -5,6 +5,7 @@ mod backup_queries;
 pub mod capacity;
 pub mod damage;
 mod features;
+mod geo_queries;
 pub mod lookup;
 pub mod needs;
 pub mod parameters;
@@ -15,3 +16,5 @@ pub mod setting_values;
 mod tenant_queries;
 pub mod unstored_end;
 pub mod upgrade;
+
+pub(crate) use geo_queries::is_copied_fact;

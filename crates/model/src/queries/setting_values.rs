@@ -98,6 +98,9 @@ impl PartitionMap {
             (Server(server), "allow") => server.allow.to_string(),
             (Server(server), "client_auth") => server.client_auth.name().to_owned(),
             (Server(server), "client_ca") => server.client_ca.clone(),
+            (Server(server), "geo") => {
+                return self.geo(server.id).filter(|geo| !geo.is_ending).map(|geo| geo.region.clone());
+            }
             (Server(server), "max_databases") => {
                 return self.tenants.max_databases.get(&server.id).map(u32::to_string);
             }
@@ -217,6 +220,10 @@ fn own_command(
         "allow" => of_server(ServerOption::Allow(AllowList::parse(text).ok()?)),
         "client_auth" => of_server(ServerOption::ClientAuth(ClientAuth::named(text)?)),
         "client_ca" => of_server(ServerOption::ClientCa(text.to_owned())),
+        "geo" if scope == SettingScope::Server => {
+            let region = Some(text.to_owned()).filter(|region| region != setting.default);
+            Command::Geo(crate::regions::news::GeoCommand::Set { server, region, now_ms })
+        }
         "max_databases" => Command::Tenant(TenantCommand::SetMaxDatabases { server, limit: number }),
         // Without a stored value the cluster would count as one from before the rule, which needs no TLS.
         "tls" if scope == SettingScope::Cluster => {

@@ -1,6 +1,8 @@
-//! The clusters that this one is paired with. Since 0.9.
+//! The clusters that this one is paired with, and the servers that it shares with them. Since 0.9.
 
+pub mod news;
 pub mod ownership;
+pub mod servers;
 
 use crate::roster::Fingerprint;
 use crate::{ClusterId, Extensible};
@@ -20,6 +22,7 @@ pub struct Regions {
     pub key: Option<RegionSecret>,
     /// By the name that this cluster has given each.
     pub all: BTreeMap<String, Extensible<Region>>,
+    pub servers: BTreeMap<crate::ServerId, Extensible<servers::GeoServer>>,
 }
 
 /// A private key in PEM.
@@ -33,6 +36,10 @@ pub struct Region {
     pub invitation: Option<Invitation>,
     /// `None` until the two are paired.
     pub peer: Option<RegionPeer>,
+    /// Counts what was recorded of its news, so that older news never follow newer ones.
+    pub revision: u64,
+    /// The keys of its servers that are no longer copied, until it has forgotten them.
+    pub ended: std::collections::BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,12 @@ pub enum RegionRole<End> {
     Follower,
 }
 
+impl<End: Clone> Default for ServerOwnership<End> {
+    fn default() -> Self {
+        Self::first(false)
+    }
+}
+
 impl<End: Clone> ServerOwnership<End> {
     /// When a server gets its second region.
     pub fn first(is_owner: bool) -> Self {
@@ -47,6 +53,10 @@ impl<End: Clone> ServerOwnership<End> {
     /// Whether its gates may be open (safety:one-owner).
     pub fn may_serve(&self) -> bool {
         matches!(self.role, RegionRole::Owner)
+    }
+
+    pub fn follows(&self) -> bool {
+        matches!(self.role, RegionRole::Superseded | RegionRole::Follower)
     }
 
     fn with(&self, role: RegionRole<End>) -> Self {

@@ -25,6 +25,12 @@ impl Configuration {
         Configuration { primary, voters: voters.into_iter().collect(), k }
     }
 
+    /// The first is the primary, and a commit needs one of the others. `None` of fewer than two.
+    pub fn of(replicas: impl IntoIterator<Item = ReplicaId>) -> Option<Self> {
+        let mut replicas = replicas.into_iter();
+        Some(Configuration::new(replicas.next()?, replicas, 1)).filter(|all| !all.is_lone())
+    }
+
     /// A primary without voters: it serves reads, and every commit waits.
     pub fn lone(primary: ReplicaId) -> Self {
         Configuration { primary, voters: BTreeSet::new(), k: 1 }

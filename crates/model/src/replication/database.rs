@@ -200,6 +200,13 @@ pub enum Phase {
         missing: Vec<ReplicaId>,
     },
     Dropping,
+    /// Another region owns it. All replicas are standbys and learners, and `current` names none of them. Since 0.9, like
+    /// the next.
+    Following,
+    /// It has stopped for a switch to the other region. Every member has the WAL up to `end`.
+    HandingOver {
+        end: Position,
+    },
 }
 
 impl Phase {
@@ -213,6 +220,8 @@ impl Phase {
             Phase::Switching { .. } => "switching",
             Phase::QuorumLost { .. } => "quorum lost",
             Phase::Dropping => "dropping",
+            Phase::Following => "following",
+            Phase::HandingOver { .. } => "handing over",
         }
     }
 
@@ -301,11 +310,19 @@ impl Database {
     /// Whether no voter exists to acknowledge a commit: after a forced recovery, until a second replica is
     /// ready.
     pub fn is_read_only(&self) -> bool {
-        self.current.is_lone()
+        self.current.is_lone() && !self.is_following()
+    }
+
+    /// Whether another region owns it.
+    pub fn is_following(&self) -> bool {
+        self.phase == Phase::Following
     }
 
     /// Invariants of the record itself (safety:valid-configuration). Checked after every change.
     pub fn check(&self) -> Result<(), &'static str> {
+        if self.is_following() {
+            return Ok(());
+        }
         for c in self.configurations() {
             if !c.is_valid() {
                 return Err("a configuration must have k >= 1 voters besides its primary");

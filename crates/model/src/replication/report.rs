@@ -60,6 +60,9 @@ pub struct ReplicaDetails {
     pub scrub: Option<CopyProgress>,
     #[serde(skip_serializing_if = "is_default")]
     pub wraparound: Option<Wraparound>,
+    /// Of a replica that follows another region: the WAL that it needs next is gone. Its data is whole, but old.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_stranded: bool,
 }
 
 /// Of a database whose transaction ids are old enough for a warning.

@@ -37,6 +37,7 @@ pub enum SettingKind {
     Certificates,
     ArchiveAddress,
     PublicKeys,
+    RegionName,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

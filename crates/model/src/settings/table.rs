@@ -132,6 +132,11 @@ settings! {
     /// How fast a new replica copies the data files.
     COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication, needs FailoverSettings;
 
+    /// The paired region that keeps copies of the server. A database can turn its own copies off.
+    GEO "geo": RegionName = "off", &[Server, Database], Replication, needs Regions;
+    /// The other region's archive, as this one reaches it. Otherwise its own archive is tried, and then the link.
+    GEO_ARCHIVE "geo_archive": ArchiveAddress = "none", CLUSTER, Replication, needs Regions;
+
     /// The directory or object storage for backups.
     ARCHIVE "archive": ArchiveAddress = "none", INHERITED, Backups;
     /// Encrypts the backups. The secret half of each key opens them.

@@ -44,7 +44,7 @@ pub struct AdminService {
     pub ring: Ring,
     pub peers: Arc<Peers>,
     pub link: EnrolmentLink,
-    pub regions: Arc<crate::regions::RegionLink>,
+    pub geo: quorate_geo::Geo,
     /// Set once the map is read. The admin port answers before that, to tell what the node waits for.
     pub serving: OnceLock<ServingParts>,
 }
@@ -159,16 +159,8 @@ impl AdminContext for AdminService {
         JoinToken::generate(addresses.take(MAX_ADDRESSES).collect(), self.link.identity.authority())
     }
 
-    async fn invite_region(&self, name: &str, expires_ms: Option<u64>) -> Result<JoinToken, SqlError> {
-        self.regions.invite(name, self.generate_token(), expires_ms).await
-    }
-
-    async fn pair_region(&self, name: &str, token: &JoinToken) -> Result<(), SqlError> {
-        self.regions.pair(name, token).await
-    }
-
-    async fn probe_regions(&self) -> BTreeMap<String, crate::admin::context::RegionProbe> {
-        self.regions.probe().await
+    fn geo(&self) -> Option<quorate_geo::Geo> {
+        Some(self.geo.clone())
     }
 
     fn ring(&self) -> Vec<RingRow> {

@@ -22,6 +22,9 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
     facts.extend(plan.secrets.facts());
+    facts.extend(
+        config.region_advertise.clone().map(|address| (quorate_geo::ADVERTISE_FACT.to_owned(), address)),
+    );
     let is_exposed = [config.listen.client, config.listen.admin].iter().any(|port| !port.ip().is_loopback());
     let of_isolation = [
         (isolation::FAULTY_POSTGRES_FACT, isolation::faulty_postgres(postgres.versions())),

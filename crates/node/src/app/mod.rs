@@ -208,9 +208,11 @@ pub async fn open(
 
     let link = EnrolmentLink { identity, directory };
     let (own, serving) = (Arc::new(config.clone()), OnceLock::new());
-    let regions =
-        crate::regions::RegionLink::new(map.clone(), link.directory.clone(), config.listen.peer.ip());
-    peers.register_regions(regions.clone());
+    let directory = link.directory.clone();
+    let addresses = Box::new(move || {
+        directory.addresses().into_iter().map(|(node, known)| (node, known.address)).collect()
+    });
+    let geo = quorate_geo::Geo::open(map.clone(), &peers, addresses, config.listen.peer.ip());
     let operator = Arc::new(AdminService {
         node,
         config: own,
@@ -219,7 +221,7 @@ pub async fn open(
         ring,
         peers,
         link,
-        regions: regions.clone(),
+        geo,
         serving,
     });
     let AdminService { map, ring, peers, link, .. } = operator.as_ref();
@@ -307,9 +309,6 @@ impl App {
         settings::start(node, map, &agent, peers.clone(), &stop);
 
         tokio::spawn(stop.clone().run_until_cancelled_owned(fleet::run(self.operator.clone())));
-        let leader = quorate_control::bridges::leader(map);
-        let greeting = self.operator.regions.clone().keep_addresses_current(move || leader.borrow().is_me);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(greeting));
 
         let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
         let proxy = Proxy::start(
@@ -333,7 +332,23 @@ impl App {
             plan.watchdog.watch(name, runtime.clone());
         }
         usage.count_clients(proxy.session_control());
-        tenancy::start(&self.operator, gates.clone(), proxy.session_control(), plan.disks, &stop);
+        let meter = usage.clone();
+        let parts = quorate_geo::GeoParts {
+            peers: peers.clone(),
+            agent: agent.clone(),
+            backups: backups.clone(),
+            sessions: proxy.session_control(),
+            tenancy: tenancy::start(
+                &self.operator,
+                gates.clone(),
+                plan.disks,
+                &stop,
+                proxy.session_control(),
+            ),
+            observe: tenancy::observer(&self.operator),
+            count: Box::new(move |server, counter, amount| meter.add(server, counter, amount)),
+        };
+        self.operator.geo.start(parts, &stop);
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
             agent,

@@ -68,7 +68,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let patience = Duration::from_millis(Timers::following(config.timings.suspect_after_ms).patience());
     let watchdog = Watchdog::start(patience, stop.clone())?;
     watchdog.watch(CONTROL_THREADS, tokio::runtime::Handle::current());
+    let geo = Arc::new(std::sync::OnceLock::new());
     let health = HealthPage {
+        geo: geo.clone(),
         watchdog: watchdog.clone(),
         condition: condition.subscribe(),
         node,
@@ -144,6 +146,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     if matches!(proxy, Ok(Some(_))) {
         tracing::info!(node = config.name, client = %config.listen.client, admin = %config.listen.admin, "serving");
         tokio::spawn(crate::metrics::follow(operator.clone(), stop.clone()));
+        geo.get_or_init(|| operator.geo.clone());
         if let Some(parts) = operator.serving.get() {
             let (agent, gates, sessions) = (parts.agent.clone(), parts.gates.clone(), parts.sessions.clone());
             let databases = DatabaseMetrics::new(operator.clone(), agent, gates, sessions);

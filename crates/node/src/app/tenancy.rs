@@ -17,20 +17,25 @@ const PURGE_PAUSE: Duration = Duration::from_secs(1);
 /// Until the data is deleted and the disk measured again.
 const AFTER_PURGE: Duration = Duration::from_secs(5);
 
+/// Asks the nodes for their load.
+pub(super) fn observer(service: &Arc<AdminService>) -> quorate_tenancy::Observe {
+    let asking = service.clone();
+    Box::new(move |map: Arc<PartitionMap>| {
+        let service = asking.clone();
+        async move { observe(service.as_ref(), &map).await }.boxed()
+    })
+}
+
 pub(super) fn start(
     service: &Arc<AdminService>,
     gates: Arc<Gates>,
-    sessions: SessionControl,
     disks: Arc<DiskMonitor>,
     stop: &CancellationToken,
-) {
-    let (map, peers, asking) = (service.map.clone(), service.peers.clone(), service.clone());
-    let observe = Box::new(move |map: Arc<PartitionMap>| {
-        let service = asking.clone();
-        async move { observe(service.as_ref(), &map).await }.boxed()
-    });
-    quorate_tenancy::start(TenancyParts { map, peers, gates, sessions, observe }, stop);
+    sessions: SessionControl,
+) -> Arc<dyn quorate_proxy::ServerAgent> {
+    let (map, peers) = (service.map.clone(), service.peers.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(purge_dropped(service.clone(), disks)));
+    quorate_tenancy::start(TenancyParts { map, peers, gates, sessions, observe: observer(service) }, stop)
 }
 
 /// The leader goes by the time, and each node by its disk.

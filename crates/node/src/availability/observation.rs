@@ -34,7 +34,8 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
     let serving = evidence.pulse.filter(|pulse| pulse.leads && evidence.is_open);
     // The gate comes before the phase, because this node's map may be behind.
     let cause = match (serving, &database.phase) {
-        (_, Phase::Creating) => return Observation::Creating,
+        // The owner measures a database that is in two regions.
+        (_, Phase::Creating | Phase::Following) => return Observation::Creating,
         (Some(_), _) if database.is_read_only() => InterruptionCause::ForcedRecovery,
         (Some(pulse), _) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
         (Some(pulse), _) if pulse.is_disk_unwritable => InterruptionCause::Disk,
@@ -46,7 +47,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
                 is_streaming: evidence.pulse.is_some_and(|p| p.is_streaming),
             };
         }
-        (None, Phase::Switching { .. }) => InterruptionCause::Switchover,
+        (None, Phase::Switching { .. } | Phase::HandingOver { .. }) => InterruptionCause::Switchover,
         (None, Phase::QuorumLost { .. }) => InterruptionCause::QuorumLost,
         (None, _) => InterruptionCause::Failover,
     };

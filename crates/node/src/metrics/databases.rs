@@ -95,8 +95,21 @@ const SESSION_WAIT: SeriesSpec = SeriesSpec {
     ..gauge_of("quorate_session_wait_seconds", "Their waits for a server connection, as a sum and a count.")
 };
 
+const GEO_LAG: SeriesSpec = SeriesSpec {
+    labels: &["server", "database", "role"],
+    ..gauge_of(
+        "quorate_geo_lag_seconds",
+        "The commits that a forced failover would lose now: at the owner's primary, and of each following copy. Absent \
+         until copies are seeded.",
+    )
+};
+const GEO_LAG_BYTES: SeriesSpec =
+    SeriesSpec { name: "quorate_geo_lag_bytes", help: "The size of their WAL.", ..GEO_LAG };
+const GEO_COPIES: SeriesSpec =
+    gauge_of("quorate_geo_copies", "At the owner's primary: the copies in the other region that follow it.");
+
 /// For the reference.
-pub const DATABASE_SERIES: [SeriesSpec; 17] = [
+pub const DATABASE_SERIES: [SeriesSpec; 20] = [
     OPEN,
     COPIES,
     WANTED,
@@ -114,6 +127,9 @@ pub const DATABASE_SERIES: [SeriesSpec; 17] = [
     TRANSACTION_SECONDS,
     SESSIONS,
     SESSION_WAIT,
+    GEO_LAG,
+    GEO_LAG_BYTES,
+    GEO_COPIES,
 ];
 
 pub struct DatabaseMetrics {
@@ -185,6 +201,7 @@ impl DatabaseMetrics {
         let (map, mut page) = (self.context.map(), Exposition::default());
         self.add_states(&map, &mut page);
         self.add_traffic(&map, &mut page);
+        self.add_regions(&map, &mut page);
         page.into_text()
     }
 
@@ -205,8 +222,12 @@ impl DatabaseMetrics {
                     .get(id)
                     .is_some_and(|r| r.state == ReplicaState::Up && usable.contains(&r.node))
             };
-            page.add(&OPEN, &labels, u8::from(is_open));
-            page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
+            if database.is_following() {
+                page.add(&COPIES, &labels, database.copies().filter(is_up).count());
+            } else {
+                page.add(&OPEN, &labels, u8::from(is_open));
+                page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
+            }
             page.add(&WANTED, &labels, database.copies);
             let damage = map.damaged(database).filter_map(|replica| map.damage(database, replica));
             let is_on_all = map.overwritten(database).next().is_some();
@@ -239,6 +260,20 @@ impl DatabaseMetrics {
             if let Some(figures) = figures.get(&database.id).filter(|_| is_open) {
                 page.add(&ID_AGE, &labels, figures.transaction_id_age);
                 figures.commit_wait_s.inspect(|seconds| page.add(&COMMIT_WAIT, &labels, seconds));
+            }
+        }
+    }
+
+    fn add_regions(&self, map: &PartitionMap, page: &mut Exposition) {
+        for gauges in self.context.geo().map(|geo| geo.gauges()).unwrap_or_default() {
+            let Some([server, name]) = map.databases.get(&gauges.database).map(|of| labels(map, of)) else {
+                continue;
+            };
+            gauges.copies.inspect(|copies| page.add(&GEO_COPIES, &[server, name], copies));
+            if let Some((ms, bytes)) = gauges.lag {
+                let labels = [server, name, if gauges.copies.is_some() { "owner" } else { "follower" }];
+                page.add(&GEO_LAG, &labels, ms as f64 / 1e3);
+                page.add(&GEO_LAG_BYTES, &labels, bytes);
             }
         }
     }

@@ -76,14 +76,28 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
 async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream, place: Place) -> io::Result<()> {
     let admitted = place.lost.run_until_cancelled(admit(peers, tcp)).await;
     drop(place);
-    if let Some((from, preface, stream)) = admitted.transpose()?.flatten() {
-        peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
+    match admitted.transpose()?.flatten() {
+        Some(Admitted::Node(from, preface, stream)) => {
+            peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
+        }
+        Some(Admitted::Region(handler, key, stream)) => {
+            on_streams(peers, stream, move |stream| async move {
+                handler.serve(key, PeerStream::own(stream)).await
+            })
+            .await;
+        }
+        None => {}
     }
     Ok(())
 }
 
-/// `None`: it was an enrolment call or one of another region, and has been served.
-async fn admit(peers: &Peers, tcp: TcpStream) -> io::Result<Option<(NodeId, Preface, TlsStream<ReadAhead>)>> {
+enum Admitted {
+    Node(NodeId, Preface, TlsStream<ReadAhead>),
+    Region(Arc<dyn RegionHandler>, quorate_model::roster::Fingerprint, TlsStream<ReadAhead>),
+}
+
+/// `None`: it was the one call of a stranger, and has been served.
+async fn admit(peers: &Peers, tcp: TcpStream) -> io::Result<Option<Admitted>> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let (kind, stream) = timeout_at(deadline, accept_tls(peers, tcp)).await??;
     let caller = leaf(stream.get_ref().1.peer_certificates());
@@ -95,13 +109,35 @@ async fn admit(peers: &Peers, tcp: TcpStream) -> io::Result<Option<(NodeId, Pref
         // Its certificate is not verified, so the names in it mean nothing.
         CallerKind::Region(handler) => {
             let key = fingerprint(&caller.ok_or(io::ErrorKind::InvalidData)?.public_key);
+            if handler.is_paired(&key) {
+                return Ok(Some(Admitted::Region(handler, key, stream)));
+            }
             enrolment::serve(|request| handler.call(key, request), stream).await.map(|()| None)
         }
         CallerKind::Node => {
             let from = caller.and_then(|facts| facts.node);
-            timeout_at(deadline, handshake(peers, from, stream)).await?.map(Some)
+            let (from, preface, stream) = timeout_at(deadline, handshake(peers, from, stream)).await??;
+            Ok(Some(Admitted::Node(from, preface, stream)))
         }
     }
+}
+
+/// Serves a connection on the runtime of streams, until this is dropped.
+async fn on_streams<F: Future<Output = ()> + Send>(
+    peers: &Peers,
+    mut stream: TlsStream<ReadAhead>,
+    serve: impl FnOnce(TlsStream<ReadAhead>) -> F + Send + 'static,
+) {
+    let serving = async move {
+        match stream.get_mut().0.move_to_current_runtime() {
+            Ok(()) => serve(stream).await,
+            Err(error) => tracing::warn!(%error, "a stream cannot be served"),
+        }
+    };
+    // The set aborts the task when it is dropped.
+    let mut task = JoinSet::new();
+    task.spawn_on(serving, peers.streams());
+    task.join_next().await;
 }
 
 /// Each has its own rules for certificates.
@@ -125,7 +161,7 @@ async fn accept_tls(peers: &Peers, tcp: TcpStream) -> io::Result<(CallerKind, Tl
     Ok((kind, TlsStream::Server(start.into_stream(config).await?)))
 }
 
-async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, mut stream: TlsStream<ReadAhead>) {
+async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, stream: TlsStream<ReadAhead>) {
     peers.reset_backoff(from);
     match preface {
         Preface::Rpc(_) => {
@@ -135,28 +171,20 @@ async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, mut stre
         }
         preface => {
             let serving = Arc::clone(peers);
-            // The set aborts the spawned task when this one ends.
-            let mut task = JoinSet::new();
-            task.spawn_on(
-                async move {
-                    if let Err(error) = stream.get_mut().0.move_to_current_runtime() {
-                        return tracing::warn!(peer = %from, %error, "a stream cannot be served");
-                    }
-                    match preface {
-                        Preface::Stream(kind, hello) => {
-                            if let Some(handler) = serving.stream_handler(kind) {
-                                handler.accept(from, hello, PeerStream::own(stream)).await;
-                            }
-                        }
-                        _ => {
-                            let error = serve_streams(&serving, from, stream).await;
-                            tracing::debug!(node = %serving.me(), peer = %from, %error, "a connection for streams ended");
+            let serve = move |stream| async move {
+                match preface {
+                    Preface::Stream(kind, hello) => {
+                        if let Some(handler) = serving.stream_handler(kind) {
+                            handler.accept(from, hello, PeerStream::own(stream)).await;
                         }
                     }
-                },
-                peers.streams(),
-            );
-            task.join_next().await;
+                    _ => {
+                        let error = serve_streams(&serving, from, stream).await;
+                        tracing::debug!(node = %serving.me(), peer = %from, %error, "a connection for streams ended");
+                    }
+                }
+            };
+            on_streams(peers, stream, serve).await;
         }
     }
 }

@@ -95,6 +95,16 @@ impl crate::region::RegionHandler for WhichKey {
     async fn call(&self, caller: quorate_model::roster::Fingerprint, _: Bytes) -> Bytes {
         caller.to_vec().into()
     }
+
+    fn is_paired(&self, _: &quorate_model::roster::Fingerprint) -> bool {
+        true
+    }
+
+    async fn serve(&self, caller: quorate_model::roster::Fingerprint, mut stream: crate::PeerStream) {
+        use tokio::io::AsyncWriteExt;
+        stream.write_all(&caller).await.unwrap();
+        stream.shutdown().await.unwrap();
+    }
 }
 
 #[tokio::test]
@@ -102,7 +112,11 @@ async fn regions_know_each_other_by_their_own_keys() {
     use crate::region::RegionKey;
     let (_, two, _dir) = pair().await;
     let [east, west] = [(); 2].map(|()| Arc::new(RegionKey::load(&RegionKey::generate().unwrap()).unwrap()));
-    let call = async |theirs| west.call(two.address.parse().unwrap(), theirs, b"", LONG).await;
+    let call = async |theirs| {
+        let (mut stream, mut told) = (west.connect(two.address.parse().unwrap(), theirs).await?, Vec::new());
+        tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut told).await.unwrap();
+        Ok(told)
+    };
     assert!(call(east.hash).await.is_err(), "a cluster without regions");
     two.peers.register_regions(Arc::new(WhichKey(east.clone())));
     assert_eq!(call(east.hash).await.unwrap(), west.hash.to_vec());

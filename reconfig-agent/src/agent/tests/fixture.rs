@@ -545,6 +545,8 @@ impl World {
         let agent = Agent(Arc::new(Inner {
             scrubs: Default::default(),
             restorer: Default::default(),
+            seeder: Default::default(),
+            region_confirmed_until: Default::default(),
             build_failures: Default::default(),
             node: node_of(ME),
             host: Arc::new(Nothing),

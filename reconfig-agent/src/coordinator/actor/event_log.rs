@@ -46,12 +46,17 @@ impl Actor {
                 }
                 // The trigger is lost if the proposal that began the election timed out and took effect later.
                 let former = database.previous.first().unwrap_or(&database.current).primary;
+                // So does it for a database that this region takes over, or takes back.
+                let of_region = map.geo_of(database).map(|_| Trigger {
+                    switchover: true,
+                    ..Trigger::new("this region opens it".to_owned(), self.me, former)
+                });
                 let unknown = Trigger::new(
                     "the election began while the map was unavailable".to_owned(),
                     self.me,
                     former,
                 );
-                let trigger = progress.trigger.as_ref().unwrap_or(&unknown);
+                let trigger = progress.trigger.as_ref().or(of_region.as_ref()).unwrap_or(&unknown);
                 let kind = if decide::failover::is_reelection(progress) {
                     EventKind::Reelection
                 } else if trigger.switchover {

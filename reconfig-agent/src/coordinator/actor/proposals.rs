@@ -159,6 +159,7 @@ pub(super) fn failpoint_name(change: &DatabaseChange) -> &'static str {
         DatabaseChange::LoseQuorum { .. } => "record_lose_quorum",
         DatabaseChange::Switch { .. } => "record_switch",
         DatabaseChange::Recover { .. } => "record_recover",
+        DatabaseChange::HandOver { .. } => "record_hand_over",
         DatabaseChange::Remove => "record_remove",
         DatabaseChange::Relocate { .. } => "record_relocate",
     }

@@ -121,6 +121,7 @@ pub fn wanted(sync_names: &str) -> Bootstrap {
         is_public: false,
         template: None,
         restore: None,
+        is_drill: false,
     }
 }
 

@@ -189,7 +189,10 @@ async fn connect_with_retries(shared: &DownstreamState, guard: &DownstreamGuard)
 
 async fn attempt(shared: &DownstreamState, guard: &DownstreamGuard) -> Result<PeerStream, ConnectError> {
     let hello = encode(&guard.handshake());
-    let mut peer = shared.peers.open(guard.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
+    let mut peer = match guard.route.is_to_other_region() {
+        true => shared.peers.open_here(StreamKind::Follow, hello)?,
+        false => shared.peers.open(guard.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?,
+    };
     let frame = match timeout(ANSWER_LIMIT, read_frame(&mut peer, ANSWER_LIMIT_BYTES)).await {
         Ok(Ok(frame)) => frame,
         Ok(Err(error)) => return Err(ConnectError::NoAnswer(error.to_string())),

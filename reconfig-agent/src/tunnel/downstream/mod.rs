@@ -46,6 +46,13 @@ pub struct Route {
     pub epoch: Epoch,
 }
 
+impl Route {
+    /// Whether it leads to the replica's own node, which gets the WAL from another region.
+    pub fn is_to_other_region(&self) -> bool {
+        self.primary == ReplicaId::OTHER_REGION
+    }
+}
+
 /// A route and the kind of traffic allowed on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RouteState {

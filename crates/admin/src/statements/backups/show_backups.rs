@@ -62,8 +62,9 @@ impl AdminStatement for ShowBackups {
         };
         let server_of =
             |database: &Database| map.servers.get(&database.server).map_or("", |server| &server.name);
-        let live =
-            map.databases.values().filter(|d| d.phase != Phase::Dropping && is_meant(server_of(d), &d.name));
+        let live = map.databases.values().filter(|d| {
+            !matches!(d.phase, Phase::Dropping | Phase::Following) && is_meant(server_of(d), &d.name)
+        });
         let archived = live.clone().filter(|database| map.archive_policy(database).address.is_some());
         let nodes = BTreeSet::from_iter(archived.filter_map(Database::primary_node));
         let statuses = match session.context.backups() {

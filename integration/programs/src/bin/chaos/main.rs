@@ -4,8 +4,9 @@
 use anyhow::{Context, bail};
 use clap::Parser;
 use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
-use quorate_integration::containers::{ComposeCluster, engine};
+use quorate_integration::containers::{ComposeCluster, ComposeRegions, engine};
 use quorate_integration::faults::FaultReport;
+use quorate_integration::regions::rounds;
 use quorate_integration::{document, harness};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,6 +33,11 @@ struct Args {
     /// Only these kinds; all of them by default.
     #[arg(long = "kind")]
     kinds: Vec<ChaosKind>,
+    /// 2 takes the containers of regions.yml instead. Each of --count rounds, 4 by default, switches regions, kills nodes and
+    /// loses a region.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
+    #[arg(conflicts_with_all = ["minutes", "kinds", "plant_loss", "document"])]
+    regions: u8,
     /// Deletes acknowledged rows, to show that a run can fail.
     #[arg(long)]
     plant_loss: bool,
@@ -42,6 +48,7 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    let rounds = (args.regions > 1).then(|| args.count.unwrap_or(4));
     let options = ChaosOptions {
         seed: args.seed.unwrap_or_else(rand::random),
         kinds: if args.kinds.is_empty() { ChaosKind::all().to_vec() } else { args.kinds },
@@ -60,7 +67,7 @@ fn main() -> ExitCode {
             biased;
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
-            outcome = run(&options, args.document, &mut report) => return outcome,
+            outcome = run(&options, rounds, args.document, &mut report) => return outcome,
         }
         interrupted = true;
         bail!("interrupted; the faults since the last ledger are not checked")
@@ -76,6 +83,7 @@ fn main() -> ExitCode {
 
 async fn run(
     options: &ChaosOptions,
+    region_rounds: Option<usize>,
     record: Option<PathBuf>,
     report: &mut FaultReport,
 ) -> anyhow::Result<()> {
@@ -85,6 +93,10 @@ async fn run(
     let cluster = ComposeCluster::build().await?;
     let began = Instant::now();
     let steps = async {
+        if let Some(count) = region_rounds {
+            rounds::run(&mut ComposeRegions::up(&cluster).await?, (count, options.seed), report).await?;
+            return cluster.ensure_no_panics().await;
+        }
         cluster.up().await.context("starting the containers")?;
         eprintln!("the first login came after {:.1} s", began.elapsed().as_secs_f64());
         chaos::run(&cluster, options, report).await?;

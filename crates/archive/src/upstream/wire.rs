@@ -91,9 +91,10 @@ pub fn keepalive(end: Lsn) -> Vec<u8> {
     message(b'd', &[b"k", &end.0.to_be_bytes(), &[0; 8], &[1]])
 }
 
-/// From a standby's report, which has the positions written, flushed and replayed.
-pub fn replayed(copy_data: &[u8]) -> Option<Lsn> {
-    Some(Lsn(copy_data.strip_prefix(b"r")?.get(16..24)?.get_u64()))
+/// The positions flushed and replayed from a standby's report.
+pub fn reported(copy_data: &[u8]) -> Option<(Lsn, Lsn)> {
+    let mut positions = copy_data.strip_prefix(b"r")?.get(8..24)?;
+    Some((Lsn(positions.get_u64()), Lsn(positions.get_u64())))
 }
 
 #[cfg(test)]

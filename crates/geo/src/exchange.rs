@@ -1,0 +1,323 @@
+//! The leader's part: asks each region for its news and records them, and carries planned switches on.
+//!
+//! All progress is in the map, so another leader goes on where this one stopped (safety:ownership-settles).
+
+use crate::checks::{self, CATCH_UP_LIMIT};
+use crate::context::GeoNode;
+use crate::link::{CallFailure, QUICK};
+use crate::pairing::NO_MAJORITY;
+use crate::remote_archive::RemoteDatabase;
+use crate::wire::{RegionRequest, RegionResponse, printable};
+use quorate_clock::unix_ms;
+use quorate_fleet::Layout;
+use quorate_model::regions::news::{GeoCommand, HeardNews, RegionNews, ServerNews};
+use quorate_model::regions::ownership::RegionRole;
+use quorate_model::{Command, Extensible, Lsn, PartitionMap, ServerId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How long a request for news waits for some.
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+/// With many manifests on a slow link.
+const NEWS_LIMIT: Duration = Duration::from_secs(8);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const GREET_EVERY: Duration = Duration::from_secs(30);
+/// The manifests of one answer end with the one that passes this size.
+const MANIFEST_BYTES: usize = 1 << 20;
+const PLACEMENTS_AT_ONCE: usize = 16;
+/// A switch whose databases have not stopped by then is given up.
+pub const DRAIN_LIMIT: Duration = Duration::from_secs(30);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum LeaderTask {
+    Greet,
+    Listen(String),
+    Switch(ServerId, u64),
+}
+
+/// Runs until it is dropped.
+pub async fn run(node: Arc<GeoNode>) {
+    let (mut watch, mut leadership, mut tasks) =
+        (node.link.map.watch(), node.link.map.leadership(), BTreeMap::new());
+    loop {
+        let (map, leads) = (watch.borrow_and_update().clone(), leadership.borrow_and_update().is_me);
+        let regions =
+            map.regions.peers().flat_map(|(name, _)| [LeaderTask::Greet, LeaderTask::Listen(name.clone())]);
+        let switches = map.geo_servers().filter(|(_, geo)| geo.is_draining());
+        let all = regions.chain(switches.map(|(server, geo)| LeaderTask::Switch(server.id, geo.since_ms)));
+        let wanted = BTreeSet::from_iter(all.filter(|_| leads));
+        tasks.retain(|task, _| wanted.contains(task));
+        for task in wanted {
+            tasks.entry(task).or_insert_with_key(|task| {
+                AbortOnDropHandle::new(match task {
+                    LeaderTask::Greet => tokio::spawn(greet(node.clone())),
+                    LeaderTask::Listen(region) => tokio::spawn(listen(node.clone(), region.clone())),
+                    LeaderTask::Switch(server, _) => tokio::spawn(switch(node.clone(), *server)),
+                })
+            });
+        }
+        tokio::select! {
+            changed = watch.changed() => if changed.is_err() { return },
+            changed = leadership.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+async fn greet(node: Arc<GeoNode>) {
+    loop {
+        sleep(GREET_EVERY).await;
+        node.link.probe().await;
+    }
+}
+
+/// Only the sender compares two, so it need not be the same in every release.
+fn digest_of(value: &impl serde::Serialize) -> (u64, usize) {
+    let (text, mut hasher) = (serde_json::to_vec(value).unwrap_or_default(), DefaultHasher::new());
+    hasher.write(&text);
+    (hasher.finish(), text.len())
+}
+
+/// With its digest, and without the manifests that the caller has or that do not fit.
+fn news_of(map: &PartitionMap, region: &str, known: &BTreeMap<String, u64>) -> (u64, RegionNews) {
+    let ended = map.regions.all.get(region).map(|region| region.0.ended.clone()).unwrap_or_default();
+    let (mut news, mut manifests, mut size) =
+        (RegionNews { servers: map.news_for(region), ended }, Vec::new(), 0);
+    for server in &mut news.servers {
+        let (digest, bytes) = digest_of(&server.manifest);
+        let manifest = server
+            .manifest
+            .take()
+            .filter(|_| known.get(&server.key) != Some(&digest) && size < MANIFEST_BYTES);
+        (server.digest, size) = (digest, size + manifest.as_ref().map_or(0, |_| bytes));
+        manifests.push(manifest);
+    }
+    let (digest, _) = digest_of(&news);
+    news.servers.iter_mut().zip(manifests).for_each(|(server, manifest)| server.manifest = manifest);
+    (digest, news)
+}
+
+/// At any node of the region that is asked.
+pub async fn answer(
+    node: &GeoNode,
+    region: &str,
+    seen: u64,
+    known: &BTreeMap<String, u64>,
+) -> RegionResponse {
+    let (until, mut watch) = (Instant::now() + NEWS_WAIT, node.link.map.watch());
+    if !node.link.catches_up().await {
+        return RegionResponse::Unavailable(NO_MAJORITY.to_owned());
+    }
+    loop {
+        let (began, map) = (Instant::now(), watch.borrow_and_update().clone());
+        let (digest, news) = news_of(&map, region, known);
+        if digest != seen {
+            return RegionResponse::News { digest, news: Some(news) };
+        }
+        // It takes as long as the map is large.
+        sleep(10 * began.elapsed()).await;
+        if !matches!(timeout_at(until, watch.changed()).await, Ok(Ok(()))) || Instant::now() >= until {
+            let is_wanted = news.servers.iter().any(|server| server.manifest.is_some());
+            return RegionResponse::News { digest, news: is_wanted.then_some(news) };
+        }
+    }
+}
+
+async fn listen(node: Arc<GeoNode>, region: String) {
+    let (mut seen, mut has_failed) = (0, false);
+    loop {
+        let heard = hear(&node, &region, seen).await;
+        match &heard {
+            Err(why) if !has_failed && !node.map().regions.servers.is_empty() => {
+                tracing::warn!(region, why, "no news of a region")
+            }
+            Ok(_) if has_failed => tracing::info!(region, "the region answers"),
+            _ => {}
+        }
+        (has_failed, seen) = (heard.is_err(), heard.unwrap_or(0));
+        if has_failed {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Returns the digest of news that need nothing more, or 0.
+async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, String> {
+    let before = node.map();
+    let revision = before.regions.all.get(region).map_or(0, |region| region.0.revision);
+    let complete = before
+        .geo_servers()
+        .filter(|(_, geo)| geo.region == region && geo.follows() && geo.trouble.is_none());
+    let request =
+        RegionRequest::News { seen, known: complete.map(|(_, geo)| (geo.key.clone(), geo.digest)).collect() };
+    let (digest, news) =
+        match node.link.call(region, &request, NEWS_LIMIT).await.map_err(|failure| failure.to_string())? {
+            (RegionResponse::News { digest, news }, _) => (digest, news),
+            _ => return Err(CallFailure::unexpected().to_string()),
+        };
+    // This region's own record may have changed, and then the same news mean something else.
+    let unless_changed =
+        |map: &PartitionMap| if map.regions.servers == before.regions.servers { digest } else { 0 };
+    let Some(RegionNews { servers, ended }) = news else { return Ok(unless_changed(&node.map())) };
+    let ending = BTreeSet::from_iter(
+        servers.iter().filter(|theirs| theirs.is_ending).map(|theirs| theirs.key.clone()),
+    );
+    let news = RegionNews { servers: Vec::new(), ended };
+    let mut heard = HeardNews {
+        region: region.to_owned(),
+        revision,
+        news,
+        ending,
+        coordinator: node.link.node,
+        ..HeardNews::default()
+    };
+    let (map, mut step) = (node.map(), "news");
+    for theirs in servers {
+        let is_placed = place_new(node, &map, &theirs, &mut heard).await;
+        if is_placed || map.is_news(region, &theirs) {
+            step = find_holders(node, &map, &theirs, &mut heard).await.unwrap_or(step);
+            heard.news.servers.push(theirs);
+        }
+    }
+    let is_over = map.geo_servers().any(|(_, geo)| geo.is_ending && heard.news.ended.contains(&geo.key));
+    let unknown = BTreeSet::from_iter(
+        heard.ending.iter().filter(|key| map.geo_server_keyed(region, key).is_none()).cloned(),
+    );
+    if heard.news.servers.is_empty()
+        && !is_over
+        && map.regions.all.get(region).is_some_and(|region| region.0.ended == unknown)
+    {
+        return Ok(unless_changed(&map));
+    }
+    heard.now_ms = unix_ms();
+    node.propose(step, GeoCommand::Hear(Box::new(Extensible(heard))))
+        .await
+        .map_err(|error| error.to_string())?;
+    let is_stuck = node.map().regions.servers == map.regions.servers
+        && node.map().databases.len() == map.databases.len();
+    Ok(if is_stuck { digest } else { 0 })
+}
+
+/// Names the step of a switch that the news are, if they are one.
+async fn find_holders(
+    node: &GeoNode,
+    map: &PartitionMap,
+    theirs: &ServerNews,
+    heard: &mut HeardNews,
+) -> Option<&'static str> {
+    let (server, geo) = map.geo_server_keyed(&heard.region, &theirs.key)?;
+    match (&theirs.ownership.role, geo.ownership.hear(&theirs.ownership, |_| true).role) {
+        (RegionRole::Closed(Some(ends)), RegionRole::Owner) if geo.follows() => {
+            let ends = ends.iter().map(|(id, end)| (id.clone(), end.lsn)).collect();
+            heard.holders.extend(checks::holders(node, server.id, &ends).await.0);
+            Some("take_over")
+        }
+        (_, RegionRole::Superseded) => Some("follow"),
+        _ => None,
+    }
+}
+
+/// Places the databases that have no copies here. True if that changes the server's record.
+async fn place_new(
+    node: &Arc<GeoNode>,
+    map: &Arc<PartitionMap>,
+    theirs: &ServerNews,
+    heard: &mut HeardNews,
+) -> bool {
+    let known = map.geo_server_keyed(&heard.region, &theirs.key);
+    let is_followed = known.map_or(map.server_named(&theirs.name).is_none(), |(_, geo)| geo.follows());
+    let Some(manifest) = theirs.manifest.as_ref().filter(|_| is_followed) else { return false };
+    let here = BTreeSet::from_iter(
+        known.into_iter().flat_map(|(server, _)| map.geo_databases(server.id)).map(|of| map.geo_id(of)),
+    );
+    // The map as it will be, so that each placement sees the others.
+    let after = |heard: &HeardNews| {
+        let (mut heard, mut next) = (heard.clone(), PartitionMap::clone(map));
+        heard.news.servers.push(theirs.clone());
+        let _ = next.apply(Command::Geo(GeoCommand::Hear(Box::new(Extensible(heard)))));
+        next
+    };
+    let (mut seen, mut placed) = (None, 0);
+    for (id, database) in manifest.databases.iter().filter(|(id, _)| !here.contains(*id)) {
+        let remote = RemoteDatabase {
+            node: node.clone(),
+            region: heard.region.clone(),
+            id: id.clone(),
+            server: ServerId::default(),
+        };
+        let size_bytes = remote.offer().await.map_or(0, |offer| offer.size_bytes);
+        if seen.is_none() {
+            seen = Some((node.parts.observe)(map.clone()).await);
+        }
+        let placement = checks::place(
+            &Layout::of(&after(heard), seen.get_or_insert_default()),
+            (&theirs.name, manifest),
+            database,
+            size_bytes,
+        );
+        placed += usize::from(placement.is_ok());
+        heard.placements.insert(id.clone(), placement);
+        if placed == PLACEMENTS_AT_ONCE {
+            break;
+        }
+    }
+    let next = after(heard);
+    let now = next.geo_server_keyed(&heard.region, &theirs.key);
+    let count = |map: &PartitionMap, server: ServerId| map.geo_databases(server).count();
+    now.map(|(server, geo)| (&geo.trouble, count(&next, server.id)))
+        != known.map(|(server, geo)| (&geo.trouble, count(map, server.id)))
+}
+
+/// What the other region has against following the server, or with `ends` against owning it.
+pub async fn ask_problems(
+    node: &GeoNode,
+    region: &str,
+    (news, sizes): (ServerNews, BTreeMap<String, u64>),
+    ends: Option<BTreeMap<String, Lsn>>,
+) -> Result<Vec<String>, CallFailure> {
+    match node
+        .link
+        .call(region, &RegionRequest::Check { news: Box::new(news), sizes, ends }, CATCH_UP_LIMIT + QUICK)
+        .await?
+    {
+        (RegionResponse::Problems(all), _) => {
+            Ok(all.iter().map(|problem| format!("in {region}, {}", printable(problem))).collect())
+        }
+        _ => Err(CallFailure::unexpected()),
+    }
+}
+
+pub fn news_of_server(map: &PartitionMap, server: ServerId) -> Option<(String, ServerNews)> {
+    let (record, geo) = map.servers.get(&server).zip(map.geo(server))?;
+    Some((geo.region.clone(), map.server_news(record, geo, &Vec::from_iter(map.databases_of(server)))))
+}
+
+/// Makes the offer only if the follower can take it, because from then on the server waits for the follower's word.
+async fn switch(node: Arc<GeoNode>, server: ServerId) {
+    let mut watch = node.link.map.watch();
+    let stopped =
+        async { watch.wait_for(|map| map.handover_ends(server).is_some()).await.ok().map(|map| map.clone()) };
+    let map = timeout(DRAIN_LIMIT, stopped).await.ok().flatten();
+    let objection = match map.and_then(|map| news_of_server(&map, server).zip(map.handover_ends(server))) {
+        None => Some(format!("its databases did not stop within {} s", DRAIN_LIMIT.as_secs())),
+        Some(((region, news), ends)) => {
+            let ends = ends.into_iter().map(|(id, end)| (id, end.lsn)).collect();
+            let problems = ask_problems(&node, &region, (news, BTreeMap::new()), Some(ends)).await;
+            problems.map_or_else(|failure| Some(failure.to_string()), |all| all.into_iter().next())
+        }
+    };
+    // This task ends with the step.
+    loop {
+        let (coordinator, now_ms) = (node.link.node, unix_ms());
+        let _ = match objection.clone() {
+            None => node.propose("offer", GeoCommand::Offer { server, now_ms }).await,
+            Some(why) => {
+                node.propose("cancel", GeoCommand::Cancel { server, why, coordinator, now_ms }).await
+            }
+        };
+        sleep(RETRY_PAUSE).await;
+    }
+}

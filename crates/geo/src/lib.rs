@@ -1,0 +1,55 @@
+//! Copies of logical servers in a second region. See docs/internals/regions.md.
+//!
+//! ```text
+//! owner                                  follower
+//! leader   ◀── news, both ways ──▶       leader: exchange
+//! primary: sender ── WAL, archive ──▶    each replica: receiver, seeding
+//! gate     ◀── sessions ──────────       proxy
+//! ```
+
+mod checks;
+mod context;
+mod exchange;
+mod link;
+mod orders;
+mod outage;
+mod pairing;
+mod progress;
+mod receiver;
+mod remote_archive;
+mod sender;
+mod service;
+mod sessions;
+mod state;
+mod status;
+mod wire;
+
+pub use context::GeoParts;
+pub use link::{ADVERTISE_FACT, NodeAddresses};
+pub use orders::ForcedDatabase;
+pub use pairing::RegionProbe;
+pub use progress::GeoGauges;
+pub use service::Geo;
+pub use status::{GeoRow, GeoState};
+
+use context::GeoNode;
+use quorate_transport::{Service, StreamKind};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+impl Geo {
+    /// Follows, serves and switches servers until `stop`. Before this, the node answers only calls about pairing.
+    pub fn start(&self, parts: GeoParts, stop: &CancellationToken) {
+        let node = self.0.node.get_or_init(|| Arc::new(GeoNode::new(self.0.link.clone(), parts))).clone();
+        let GeoParts { peers, agent, sessions, .. } = &node.parts;
+        peers.register(Service::Regions, Arc::new(progress::ProgressService(node.clone())));
+        peers.register_stream(StreamKind::Region, self.0.clone());
+        peers.register_stream(StreamKind::Follow, Arc::new(receiver::FollowHandler(node.clone())));
+        agent.seed_by(Arc::new(remote_archive::ArchiveSeeder(node.clone())));
+        let forwarder = Arc::new(sessions::SessionForwarder(node.clone()));
+        sessions.set_other_region(forwarder.clone());
+        sessions.set_server_agent(forwarder);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(outage::run(node.clone())));
+        node.runtime.spawn(stop.clone().run_until_cancelled_owned(exchange::run(node.clone())));
+    }
+}

@@ -1,0 +1,213 @@
+//! Carries sessions from the region where they enter to the gates of the one that owns their database.
+//!
+//! The other region is trusted as an entry node is: it names a tenant's role, of a server that it has copies of.
+
+use crate::context::GeoNode;
+use crate::link::{CallFailure, QUICK};
+use crate::remote_archive::RemoteDatabase;
+use crate::sender::Answered;
+use crate::wire::RegionResponse::{Done, Later, Refused};
+use crate::wire::{self, DatabaseCall, RegionRequest, RegionResponse};
+use bytes::Bytes;
+use quorate_model::map::RESERVED_LOGINS;
+use quorate_model::{Database, NodeId, PartitionMap, ServerId, SqlError};
+use quorate_proxy::codec::gate_message::GateHandshake;
+use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
+use quorate_proxy::{OtherRegion, ProxyRequest, ProxyResponse, ServerAgent, ServerAnswer};
+use quorate_transport::{PeerStream, StreamKind, decode, encode};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A gate waits for its lease and for a barrier.
+const ASK_LIMIT: Duration = Duration::from_secs(8);
+/// `CREATE DATABASE` copies its template.
+const STATEMENT_LIMIT: Duration = Duration::from_secs(24 * 3_600);
+/// A former primary's gate reports what it has delivered.
+const FINAL_REPORT_WAIT: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 16 << 10;
+const CHANGED: &str = "the server has just changed its region";
+
+/// The database of a question that may cross the link.
+fn database_of(question: &mut ProxyRequest) -> Option<&mut quorate_model::DatabaseId> {
+    match question {
+        ProxyRequest::Role { role, .. } if RESERVED_LOGINS.contains(&role.as_str()) => None,
+        ProxyRequest::Role { database, .. }
+        | ProxyRequest::Admit { database, .. }
+        | ProxyRequest::CancelBackend { database, .. }
+        | ProxyRequest::XactStatus { database, .. }
+        | ProxyRequest::StillServes { database, .. } => Some(database),
+        _ => None,
+    }
+}
+
+/// At the follower.
+pub struct SessionForwarder(pub Arc<GeoNode>);
+
+impl SessionForwarder {
+    fn remote(&self, database: quorate_model::DatabaseId) -> Option<RemoteDatabase> {
+        RemoteDatabase::of(&self.0, &self.0.map(), database)
+    }
+
+    async fn statement(&self, region: &str, request: RegionRequest) -> ServerAnswer {
+        let error = match self.0.link.call(region, &request, STATEMENT_LIMIT).await {
+            Ok((RegionResponse::Answer { notices, error }, _)) => return ServerAnswer { notices, error },
+            Err(failure @ (CallFailure::Later(_) | CallFailure::Refused(_))) => {
+                SqlError::unavailable(failure.to_string())
+            }
+            _ => SqlError::unknown_outcome(
+                "the other region did not answer, and the statement may have taken effect",
+            ),
+        };
+        ServerAnswer { notices: Vec::new(), error: Some(error.bytes()) }
+    }
+}
+
+#[async_trait::async_trait]
+impl OtherRegion for SessionForwarder {
+    async fn ask(&self, mut question: ProxyRequest) -> Result<ProxyResponse, String> {
+        let database = *database_of(&mut question).ok_or("its backends are in another region")?;
+        let Some(remote) = self.remote(database) else {
+            return Ok(ProxyResponse::NotOpen(CHANGED.to_owned()));
+        };
+        match self
+            .0
+            .link
+            .call_with(&remote.region, (&remote.request(DatabaseCall::Ask), &encode(&question)), ASK_LIMIT)
+            .await
+        {
+            Ok((_, reply)) => ProxyResponse::parse(&reply).map_err(|fault| fault.to_string()),
+            Err(failure @ CallFailure::Later(_)) => Ok(ProxyResponse::NotOpen(failure.to_string())),
+            // The addresses of nodes are not for clients.
+            Err(_) => Err("the region that owns it does not answer".to_owned()),
+        }
+    }
+
+    async fn open_gate(&self, hello: GateHandshake) -> Result<PeerStream, String> {
+        let remote = self.remote(hello.database).ok_or(CHANGED)?;
+        self.0
+            .link
+            .open(&remote.region, (&remote.request(DatabaseCall::Gate), &encode(&hello)))
+            .await
+            .map_err(|failure| match failure {
+                CallFailure::Later(_) => failure.to_string(),
+                _ => "the region that owns it does not answer".to_owned(),
+            })
+    }
+}
+
+#[async_trait::async_trait]
+impl ServerAgent for SessionForwarder {
+    async fn make_server_database(&self, server: ServerId) -> Result<(), SqlError> {
+        let Some(geo) = self.0.map().geo(server).filter(|geo| geo.follows()).cloned() else {
+            return self.0.parts.tenancy.make_server_database(server).await;
+        };
+        match self.statement(&geo.region, RegionRequest::MakeServerDatabase { key: geo.key }).await.error {
+            Some(_) => {
+                Err(SqlError::unavailable(format!("region {} has not made the database", geo.region)).fatal())
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn carry_out(&self, by: Target, order: String) -> ServerAnswer {
+        match self.remote(by.database) {
+            Some(remote) => {
+                self.statement(
+                    &remote.region,
+                    remote.request(DatabaseCall::Statement { user: by.user, order }),
+                )
+                .await
+            }
+            None => self.0.parts.tenancy.carry_out(by, order).await,
+        }
+    }
+
+    async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer {
+        let Some(remote) = self.remote(by.database) else {
+            return self.0.parts.tenancy.spread(by, mentioned).await;
+        };
+        let answer = self
+            .statement(&remote.region, remote.request(DatabaseCall::Spread { user: by.user, mentioned }))
+            .await;
+        // The change itself has been committed.
+        let later = SqlError::warning("the change has not reached the server's other databases yet")
+            .hint("It follows by itself.");
+        if answer.error.is_some() { ServerAnswer { notices: later.bytes(), error: None } } else { answer }
+    }
+}
+
+pub fn answered(ServerAnswer { notices, error }: ServerAnswer) -> Answered {
+    Ok((RegionResponse::Answer { notices, error }, Bytes::new()))
+}
+
+/// At the owner, like what follows.
+pub fn target(database: &Database, user: String) -> Result<Target, RegionResponse> {
+    if RESERVED_LOGINS.contains(&user.as_str()) {
+        return Err(Refused("that role is reserved".to_owned()));
+    }
+    Ok(Target {
+        database: database.id,
+        server: database.server,
+        user,
+        name: database.name.clone(),
+        mock_secret: Vec::new(),
+    })
+}
+
+fn primary_node(map: &PartitionMap, database: &Database) -> Result<NodeId, RegionResponse> {
+    match locate_primary(map, database.id) {
+        PrimaryLocation::At { node, .. } => Ok(node),
+        PrimaryLocation::Nowhere(phase) => Err(Later(format!("the database is {phase}"))),
+        PrimaryLocation::Gone => Err(Later("the database was dropped".to_owned())),
+    }
+}
+
+pub async fn ask(node: &GeoNode, map: &PartitionMap, database: &Database, question: &[u8]) -> Answered {
+    let refused = || Refused("that question is not for another region".to_owned());
+    let mut question: ProxyRequest = decode(question).map_err(|_| refused())?;
+    *database_of(&mut question).ok_or_else(refused)? = database.id;
+    match &mut question {
+        // The follower's record has no terms of its own.
+        ProxyRequest::XactStatus { epoch, .. } => *epoch = database.epoch,
+        ProxyRequest::Role { name, .. } => name.clone_from(&database.name),
+        _ => {}
+    }
+    Ok((
+        Done,
+        encode(&node.parts.sessions.ask_gate(primary_node(map, database)?, question).await.map_err(Later)?),
+    ))
+}
+
+/// Joins the connection to the gate, and returns when the session has ended.
+pub async fn splice(
+    node: &GeoNode,
+    map: &PartitionMap,
+    database: &Database,
+    hello: &[u8],
+    link: &mut PeerStream,
+) -> Result<(), RegionResponse> {
+    let hello = GateHandshake::parse(hello).map_err(|fault| Refused(fault.to_string()))?;
+    let hello =
+        GateHandshake { database: database.id, epoch: database.epoch, name: database.name.clone(), ..hello };
+    let (to, peers) = (primary_node(map, database)?, &node.parts.peers);
+    let opened = match to == node.link.node {
+        true => peers.open_here(StreamKind::Gate, encode(&hello)),
+        false => peers.open_shared(to, StreamKind::Gate, encode(&hello), QUICK / 2).await,
+    };
+    let mut gate = opened.map_err(|_| Later("the primary's node cannot be reached".to_owned()))?;
+    let (_counted, mut watch) = (node.parts.sessions.count_session(database.id), node.link.map.watch());
+    // A node that hangs closes nothing.
+    let has_left = |map: &Arc<PartitionMap>| {
+        let now = map.databases.get(&database.id).filter(|now| map.geo_of(now).is_some());
+        now.is_none_or(|now| now.current.primary != database.current.primary)
+    };
+    let left = async {
+        let _ = watch.wait_for(has_left).await.is_ok();
+        tokio::time::sleep(FINAL_REPORT_WAIT).await;
+    };
+    let carry = async {
+        wire::write(link, &wire::join(&Done, &[])).await?;
+        tokio::io::copy_bidirectional_with_sizes(link, &mut gate, BUFFER_BYTES, BUFFER_BYTES).await
+    };
+    tokio::select! { _ = carry => Ok(()), () = left => Ok(()) }
+}

@@ -1,0 +1,232 @@
+//! The messages between regions: a line of JSON, and bytes behind it. The two clusters upgrade apart, so a field that one
+//! does not know is ignored, and a call that it does not know is refused.
+
+use bytes::Bytes;
+use quorate_config::token::TokenSecret;
+use quorate_model::regions::news::{RegionNews, ServerNews};
+use quorate_model::{ClusterId, Lsn, Timeline};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+/// A server with its roles and thousands of databases.
+pub const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// The largest object of an archive.
+pub const MAX_RESPONSE_BYTES: usize = quorate_archive::codec::CONTENT_LIMIT_BYTES + (1 << 20);
+/// Of a text from another cluster.
+const MAX_TEXT_CHARS: usize = 400;
+
+/// It has no `Debug`, because of the secret.
+#[derive(Serialize, Deserialize)]
+pub enum RegionRequest {
+    /// The only call that a stranger may make.
+    Pair {
+        secret: TokenSecret,
+        from: Introduction,
+    },
+    Hello(Introduction),
+    /// Waits a second for news whose digest is not `seen`. `known` has the digests of the caller's manifests.
+    News {
+        seen: u64,
+        known: BTreeMap<String, u64>,
+    },
+    /// What keeps the other region from following this server, and with `ends` from owning it.
+    Check {
+        news: Box<ServerNews>,
+        sizes: BTreeMap<String, u64>,
+        ends: Option<BTreeMap<String, Lsn>>,
+    },
+    /// How the caller's databases are doing there.
+    Copies,
+    MakeServerDatabase {
+        key: String,
+    },
+    /// About a database that the other region owns, by its id in both.
+    Database {
+        id: String,
+        call: DatabaseCall,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum DatabaseCall {
+    Wal(WalRequest),
+    Archive,
+    /// Only within the branch that it writes, like the next.
+    Get {
+        path: String,
+    },
+    List {
+        folder: String,
+        after: Option<String>,
+    },
+    /// The bytes are a request for its gate.
+    Ask,
+    /// The bytes are a gate's handshake. After the response, the connection is the session's.
+    Gate,
+    /// A tenant's statement about databases.
+    Statement {
+        user: String,
+        order: String,
+    },
+    /// A tenant has changed roles.
+    Spread {
+        user: String,
+        mentioned: Vec<String>,
+    },
+}
+
+/// What a cluster says of itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Introduction {
+    pub cluster: ClusterId,
+    pub version: String,
+    pub addresses: Vec<String>,
+    /// Its name for the other one.
+    pub calls_you: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WalRequest {
+    pub from: Lsn,
+    /// The newest that the caller knows.
+    pub timeline: Timeline,
+    /// Tells the caller from the other copies.
+    pub replica: u64,
+    /// `None` while it could not be promoted.
+    pub holds: Option<HeldWal>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldWal {
+    pub flushed: Lsn,
+    /// It has every commit that was acknowledged by then, by the owner's clock. 0 if that is unknown.
+    pub whole_until_ms: u64,
+}
+
+/// Its bytes are WAL from the requested position on, compressed. They may end within a record.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WalAnswer {
+    pub timeline: Timeline,
+    /// The history file of that timeline, if the caller has another.
+    pub history: Option<String>,
+    /// How far a quorum has the WAL.
+    pub end: Lsn,
+    /// Only the archive can have it.
+    pub is_gone: bool,
+    /// What a replica with that much WAL holds.
+    pub sample: Option<HeldWal>,
+    pub now_ms: u64,
+    /// The version of the server's roles that this WAL may speak of.
+    pub roles: u64,
+}
+
+/// It has no `Debug`, because of the keys.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ArchiveOffer {
+    pub folder: String,
+    pub branch: String,
+    pub keys: Option<String>,
+    pub size_bytes: u64,
+}
+
+/// The follower's view of one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CopySummary {
+    /// The replicas that could be promoted.
+    pub copies: usize,
+    /// What a forced failover would have at least.
+    pub held: Option<HeldWal>,
+    pub lag: Option<GeoLag>,
+    pub trouble: Option<String>,
+    pub progress: Option<String>,
+}
+
+/// What would be lost now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GeoLag {
+    pub ms: u64,
+    pub bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum RegionResponse {
+    Hello(Introduction),
+    Refused(String),
+    /// Another node may do better.
+    Unavailable(String),
+    /// Any node would say the same for now.
+    Later(String),
+    News {
+        digest: u64,
+        news: Option<RegionNews>,
+    },
+    Problems(Vec<String>),
+    /// By the keys of servers: why databases are missing, and the others by their ids.
+    Copies(BTreeMap<String, (Option<String>, BTreeMap<String, CopySummary>)>),
+    Wal(WalAnswer),
+    Archive(ArchiveOffer),
+    Missing,
+    /// As PostgreSQL's messages.
+    Answer {
+        notices: Vec<u8>,
+        error: Option<Vec<u8>>,
+    },
+    /// With the bytes that the call has asked for, if any.
+    Done,
+}
+
+/// Without its length.
+pub fn join(head: &impl Serialize, bytes: &[u8]) -> Vec<u8> {
+    // These types cannot fail, and compact JSON has no line break.
+    [&serde_json::to_vec(head).unwrap_or_default(), &b"\n"[..], bytes].concat()
+}
+
+pub fn split<T: DeserializeOwned>(message: &Bytes) -> Option<(T, Bytes)> {
+    let end = message.iter().position(|byte| *byte == b'\n')?;
+    Some((serde_json::from_slice(&message[..end]).ok()?, message.slice(end + 1..)))
+}
+
+pub async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes();
+    stream.write_all_buf(&mut bytes::Buf::chain(&length[..], message)).await?;
+    stream.flush().await
+}
+
+pub fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(MAX_TEXT_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("region-link")
+            .json::<RegionRequest>("request")
+            .json::<RegionResponse>("response")
+            .check();
+    }
+
+    #[test]
+    fn any_bytes_follow_the_head_and_a_cut_message_is_none() {
+        let head = DatabaseCall::Get { path: "a\nb".to_owned() };
+        let bytes = Vec::from_iter(0..=u8::MAX);
+        let message = Bytes::from(join(&head, &bytes));
+        assert!(
+            matches!(split(&message), Some((DatabaseCall::Get { path }, rest)) if path == "a\nb" && rest == bytes)
+        );
+        for length in 0..message.len() - bytes.len() {
+            assert!(split::<DatabaseCall>(&message.slice(..length)).is_none());
+        }
+    }
+}

@@ -1,0 +1,423 @@
+//! The commands that give a server a second region, and change which of the two owns it.
+
+mod following;
+mod guard;
+
+use crate::regions::news::{ForcedCopy, GeoCommand, HeardNews, ServerNews};
+use crate::regions::ownership::{RegionRole, ServerOwnership};
+use crate::regions::servers::{GeoServer, HANDED_OVER, HandoverEnds, IS_SURPLUS, OWNER_TERM, WHOLE_UNTIL};
+use crate::{
+    CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, Epoch, Event,
+    EventKind, Extensible, Facts, HistoryEntry, NodeId, PartitionMap, Phase, ReplicaId, ReplicaState,
+    ServerId,
+};
+use std::collections::BTreeMap;
+
+/// A forced failover skips more terms, and more versions of roles, than the lost region can have used unheard.
+const JUMP: u64 = 1_000_000;
+
+type Changed = Result<(), CommandError>;
+
+impl Database {
+    /// A following database gets members, so that an election can follow.
+    fn open_with(&mut self, current: Configuration, epoch: Epoch, lineage: Vec<HistoryEntry>) {
+        self.epoch = self.epoch.max(epoch);
+        self.primary_since = self.epoch.next_primary();
+        (self.current, self.lineage, self.phase) = (current, lineage, Phase::Stable);
+    }
+
+    /// The history stays empty, because the owner's may go on beyond this WAL. A replica that misses the election is rebuilt.
+    pub(super) fn force_open(&mut self, current: Configuration, facts: Option<&Facts>) {
+        let primary = self.epoch.primary.max(OWNER_TERM.of(facts).unwrap_or(0)).saturating_add(JUMP);
+        self.open_with(current, Epoch::new(self.epoch.data_loss, primary, 0), Vec::new());
+    }
+
+    fn follow_region(&mut self) {
+        (self.current, self.phase) = (Configuration::lone(ReplicaId::OTHER_REGION), Phase::Following);
+        (self.lineage, self.version) = (Vec::new(), self.version + 1);
+    }
+}
+
+impl PartitionMap {
+    pub(super) fn apply_geo(&mut self, command: GeoCommand) -> Result<CommandResult, CommandError> {
+        match command {
+            GeoCommand::Set { server, region, now_ms } => {
+                self.set_geo(self.id_of_server(server)?, region, now_ms)?
+            }
+            GeoCommand::Hear(heard) => self.hear(heard.0)?,
+            GeoCommand::Drain { server, now_ms } => {
+                let geo = self.geo_record(server)?;
+                let next =
+                    geo.ownership.drain().filter(|_| !geo.is_ending).ok_or_else(|| self.not_owned(server))?;
+                for id in self.geo_ids(server) {
+                    let database = self.idle_database(id)?.clone();
+                    // So that the coordinator decides anew.
+                    self.databases.insert(id, Database { version: database.version + 1, ..database });
+                }
+                self.set_role(server, next, None, now_ms)?;
+                self.geo_mut(server)?.trouble = None;
+            }
+            GeoCommand::Offer { server, now_ms } => {
+                let ownership = &self.geo_record(server)?.ownership;
+                let next = self.handover_ends(server).and_then(|ends| ownership.offer(ends));
+                self.set_role(server, next.ok_or_else(no_switch)?, None, now_ms)?;
+            }
+            GeoCommand::Cancel { server, why, coordinator, now_ms } => {
+                let next = self.geo_record(server)?.ownership.cancel().ok_or_else(no_switch)?;
+                self.set_role(server, next, Some(format!("the switch was given up: {why}")), now_ms)?;
+                self.geo_mut(server)?.trouble = Some(why);
+                self.reopen(server, coordinator)?;
+            }
+            GeoCommand::Force { server, copies, coordinator, now_ms } => {
+                self.force(server, copies, coordinator, now_ms)?
+            }
+            GeoCommand::AfterOutage { now_ms } => {
+                let owned = self.geo_servers().filter(|(_, geo)| !geo.follows() && !geo.is_ending);
+                for (server, geo) in Vec::from_iter(owned.map(|(server, geo)| (server.id, geo.clone()))) {
+                    let why =
+                        format!("this region was down, so it stays closed until {} answers", geo.region);
+                    self.set_role(
+                        server,
+                        geo.ownership.after_outage(),
+                        (!geo.is_closed()).then_some(why),
+                        now_ms,
+                    )?;
+                }
+            }
+        }
+        Ok(CommandResult::Done)
+    }
+
+    fn geo_record(&self, server: ServerId) -> Result<&GeoServer, CommandError> {
+        let name = self.servers.get(&server).map_or("?", |server| &server.name);
+        self.geo(server)
+            .ok_or_else(|| CommandError::WrongPhase(format!("server \"{name}\" has no second region")))
+    }
+
+    fn geo_mut(&mut self, server: ServerId) -> Result<&mut GeoServer, CommandError> {
+        let found = self.regions.servers.get_mut(&server).map(|geo| &mut geo.0);
+        found.ok_or_else(|| CommandError::NoSuchServer(server.to_string()))
+    }
+
+    fn geo_ids(&self, server: ServerId) -> Vec<DatabaseId> {
+        self.geo_databases(server).map(|database| database.id).collect()
+    }
+
+    fn set_geo(&mut self, server: ServerId, region: Option<String>, now_ms: u64) -> Changed {
+        match (self.geo(server), region) {
+            (None, None) => {}
+            (None, Some(region)) => {
+                if self.regions.peers().all(|(name, _)| *name != region) {
+                    return Err(CommandError::NoSuchRegion(region));
+                }
+                let key = format!("{}/{}", self.cluster.unwrap_or_default(), self.next_id());
+                let ownership = ServerOwnership::first(true);
+                let geo = GeoServer { key, region, ownership, since_ms: now_ms, ..GeoServer::default() };
+                self.regions.servers.insert(server, Extensible(geo));
+            }
+            (Some(geo), _) if !geo.ownership.may_serve() => return Err(self.not_owned(server)),
+            (Some(_), None) => self.geo_mut(server)?.is_ending = true,
+            (Some(geo), Some(region)) if geo.region == region && !geo.is_ending => {}
+            (Some(geo), Some(_)) => {
+                let next = if geo.is_ending { "wait until it has deleted them" } else { "RESET geo first" };
+                return Err(CommandError::WrongPhase(format!(
+                    "it has copies in region \"{}\"; {next}",
+                    geo.region
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The owned servers go on alone.
+    pub(super) fn forget_servers_of(&mut self, region: &str) -> Changed {
+        let shared = Vec::from_iter(self.geo_servers().filter(|(_, geo)| geo.region == region));
+        if let Some((server, geo)) = shared.iter().find(|(_, geo)| !geo.ownership.may_serve()) {
+            return Err(CommandError::Unsafe(format!(
+                "this region is the {} side of server \"{}\"; RESET geo at its owner, or FORCE FAILOVER here",
+                if geo.follows() { "following" } else { "closed" },
+                server.name
+            )));
+        }
+        self.regions.servers.retain(|_, geo| geo.0.region != region);
+        Ok(())
+    }
+
+    fn set_role(
+        &mut self,
+        server: ServerId,
+        ownership: ServerOwnership<HandoverEnds>,
+        event: Option<String>,
+        now_ms: u64,
+    ) -> Changed {
+        let geo = self.geo_mut(server)?;
+        if geo.ownership.role != ownership.role {
+            geo.since_ms = now_ms;
+        }
+        geo.was_planned &= geo.ownership.generation == ownership.generation;
+        geo.ownership = ownership;
+        let target = self.servers.get(&server).map(|server| server.name.clone()).unwrap_or_default();
+        event.into_iter().for_each(|reason| self.record_geo(DatabaseId(0), target.clone(), reason, now_ms));
+        Ok(())
+    }
+
+    fn record_geo(&mut self, database: DatabaseId, target: String, reason: String, at_ms: u64) {
+        let (epoch, reported_by, from, to, steps) = Default::default();
+        self.record(Event {
+            id: 0,
+            at_ms,
+            database,
+            target,
+            kind: EventKind::Geo,
+            epoch,
+            reason,
+            reported_by,
+            from,
+            to,
+            steps,
+        });
+    }
+
+    fn elect(&mut self, mut database: Database, coordinator: NodeId) -> Changed {
+        database.change(DatabaseChange::Elect { coordinator })?;
+        database.version += 1;
+        database.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
+        self.databases.insert(database.id, database);
+        Ok(())
+    }
+
+    /// The databases that had stopped for a switch.
+    fn reopen(&mut self, server: ServerId, coordinator: NodeId) -> Changed {
+        let stopped =
+            self.databases_of(server).filter(|database| matches!(database.phase, Phase::HandingOver { .. }));
+        Vec::from_iter(stopped.cloned())
+            .into_iter()
+            .try_for_each(|database| self.elect(database, coordinator))
+    }
+
+    fn force(
+        &mut self,
+        server: ServerId,
+        copies: BTreeMap<DatabaseId, ForcedCopy>,
+        coordinator: NodeId,
+        now_ms: u64,
+    ) -> Changed {
+        let geo = self.geo_record(server)?.clone();
+        let next = geo
+            .ownership
+            .force()
+            .ok_or_else(|| CommandError::WrongPhase("this region owns it".to_owned()))?;
+        for id in self.geo_ids(server).into_iter().filter(|_| geo.follows()) {
+            let changed =
+                || CommandError::WrongPhase("its databases have just changed; try again".to_owned());
+            let ForcedCopy { configuration, whole_until_ms } =
+                copies.get(&id).cloned().ok_or_else(changed)?;
+            let mut database = self.database(id)?.clone();
+            let Some(configuration) = configuration else {
+                self.record_geo(
+                    id,
+                    self.full_name(&database),
+                    "it is lost: no copy was seeded yet".to_owned(),
+                    now_ms,
+                );
+                self.delete_copy(id, now_ms)?;
+                continue;
+            };
+            database.force_open(configuration, self.database_facts.get(&id));
+            self.elect(database, coordinator)?;
+            let whole =
+                (WHOLE_UNTIL.0.to_owned(), whole_until_ms.map(|ms| ms.to_string()).unwrap_or_default());
+            self.set_database_facts(id, [whole].into())?;
+            self.availability.add_database(id, now_ms);
+            self.distrust_password(id);
+        }
+        if geo.follows() {
+            // The lost region may have given the next numbers to roles, which its kept databases still know.
+            self.tenants.roles.entry(server).or_default().version += JUMP;
+        }
+        self.set_role(
+            server,
+            next,
+            Some(format!("an operator has forced a failover from {}", geo.region)),
+            now_ms,
+        )?;
+        self.geo_mut(server)?.trouble = None;
+        self.reopen(server, coordinator)
+    }
+
+    /// Whether [`GeoCommand::Hear`] would change anything for this server, without placing a database.
+    pub fn is_news(&self, region: &str, theirs: &ServerNews) -> bool {
+        let Some((_, geo)) = self.geo_server_keyed(region, &theirs.key) else {
+            return theirs.manifest.is_some() && self.server_named(&theirs.name).is_none();
+        };
+        geo.ownership.hear(&theirs.ownership, |_| true) != geo.ownership
+            || geo.elsewhere != theirs.uncopied
+            || geo.follows() && (theirs.is_ending || theirs.manifest.is_some() && theirs.digest != geo.digest)
+    }
+
+    fn hear(&mut self, heard: HeardNews) -> Changed {
+        let region = self.regions.all.get_mut(&heard.region).map(|region| &mut region.0);
+        let region = region.filter(|region| region.revision == heard.revision);
+        let region = region.ok_or_else(|| CommandError::WrongPhase("newer news are recorded".to_owned()))?;
+        (region.revision, region.ended) = (region.revision + 1, heard.ending.clone());
+        for theirs in &heard.news.servers {
+            // One server that cannot be recorded must not hold up the switch of another.
+            let recorded =
+                self.all_or_nothing(|map| map.hear_of(theirs, &heard).map(|()| CommandResult::Done));
+            let known = self.geo_server_keyed(&heard.region, &theirs.key).map(|(server, _)| server.id);
+            if let (Err(error), Some(server)) = (recorded, known) {
+                self.geo_mut(server)?.trouble = Some(error.to_string());
+            }
+        }
+        // A server that this region has taken over meanwhile is not ended by its former owner.
+        let kept = Vec::from_iter(self.geo_servers().map(|(_, geo)| geo.key.clone()));
+        let region = self.regions.all.get_mut(&heard.region).into_iter();
+        region.for_each(|region| region.0.ended.retain(|key| !kept.contains(key)));
+        let is_over = |geo: &GeoServer| {
+            geo.region == heard.region && geo.is_ending && heard.news.ended.contains(&geo.key)
+        };
+        self.regions.servers.retain(|_, geo| !is_over(&geo.0));
+        Ok(())
+    }
+
+    fn hear_of(&mut self, theirs: &ServerNews, heard: &HeardNews) -> Changed {
+        let server = match (self.geo_server_keyed(&heard.region, &theirs.key), &theirs.manifest) {
+            (Some((server, _)), _) => server.id,
+            (None, Some(manifest)) => self.begin_following(theirs, manifest, heard)?,
+            (None, None) => return Ok(()),
+        };
+        self.geo_mut(server)?.elsewhere.clone_from(&theirs.uncopied);
+        let geo = self.geo_record(server)?.clone();
+        if geo.follows()
+            && !theirs.ownership.follows()
+            && theirs.ownership.generation >= geo.ownership.generation
+        {
+            if theirs.is_ending {
+                return self.end_following(server, heard.now_ms);
+            }
+            if let Some(manifest) = &theirs.manifest {
+                self.follow_manifest(server, (manifest, theirs.digest), heard)?;
+            }
+        }
+        let here = Vec::from_iter(
+            self.geo_databases(server).map(|database| (self.geo_id(database), database.clone())),
+        );
+        let holds = |ends: &HandoverEnds| {
+            let has_holders = |(id, database): &(String, Database)| {
+                let holders = heard.holders.get(id).filter(|_| ends.contains_key(id));
+                holders
+                    .is_some_and(|all| all.members().all(|replica| database.replicas.contains_key(&replica)))
+            };
+            self.geo(server).is_some_and(|geo| geo.digest == theirs.digest)
+                && here.len() == ends.len()
+                && here.iter().all(has_holders)
+        };
+        let (next, region, now_ms) =
+            (geo.ownership.hear(&theirs.ownership, holds), &geo.region, heard.now_ms);
+        match (&geo.ownership.role, &next.role, &theirs.ownership.role) {
+            (RegionRole::Follower, RegionRole::Owner, RegionRole::Closed(Some(ends))) => {
+                for (id, mut database) in here {
+                    let (end, local) = (&ends[&id], database.id);
+                    database.open_with(heard.holders[&id].clone(), end.epoch.term(), end.lineage.clone());
+                    self.elect(database, heard.coordinator)?;
+                    self.set_database_facts(local, [(WHOLE_UNTIL.0.to_owned(), String::new())].into())?;
+                    self.availability.add_database(local, now_ms);
+                }
+                self.set_role(
+                    server,
+                    next,
+                    Some(format!("it has switched from {region} to this region")),
+                    now_ms,
+                )?;
+                let geo = self.geo_mut(server)?;
+                (geo.was_planned, geo.trouble) = (true, None);
+            }
+            (RegionRole::Closed(offer), RegionRole::Owner, _) => {
+                let why = offer.as_ref().map(|_| format!("{region} lacked the end of its WAL"));
+                self.set_role(
+                    server,
+                    next,
+                    Some(format!("{region} has not taken it over, so it opens again")),
+                    now_ms,
+                )?;
+                self.geo_mut(server)?.trouble = why;
+                self.reopen(server, heard.coordinator)?;
+            }
+            (mine, RegionRole::Superseded, _) => {
+                let is_planned = matches!(mine, RegionRole::Closed(Some(_)))
+                    && theirs.was_planned
+                    && theirs.ownership.generation == geo.ownership.generation + 1;
+                for (id, database) in here {
+                    match database.phase {
+                        Phase::HandingOver { .. } if is_planned => self.follow_on(database, geo.since_ms)?,
+                        _ => self.keep_surplus(
+                            &database,
+                            region,
+                            theirs.whole_until.get(&id).copied(),
+                            now_ms,
+                        )?,
+                    }
+                }
+                let how = if is_planned { "it has switched to" } else { "a failover was forced in" };
+                self.set_role(
+                    server,
+                    next.follow().unwrap_or(next),
+                    Some(format!("{how} {region}")),
+                    now_ms,
+                )?;
+                let geo = self.geo_mut(server)?;
+                (geo.digest, geo.trouble, geo.is_ending) = (0, None, false);
+            }
+            _ => self.set_role(server, next, None, now_ms)?,
+        }
+        Ok(())
+    }
+
+    /// The replicas that hold exactly the end of the WAL follow the new owner as they are. Others are seeded anew.
+    fn follow_on(&mut self, mut database: Database, stopped_ms: u64) -> Changed {
+        let Phase::HandingOver { end } = database.phase else { return Ok(()) };
+        let archive = self.backups.written(database.id).map(|record| record.id);
+        self.end_archive(database.id, true, stopped_ms);
+        if let Some(archive) = archive {
+            self.archive_mut(archive)?
+                .facts
+                .insert(HANDED_OVER.to_owned(), format!("{} {}", end.timeline.0, end.lsn));
+        }
+        self.availability.retire(&database, stopped_ms);
+        self.availability.forget_database(database.id);
+        let members = database.members();
+        database
+            .replicas
+            .retain(|id, replica| members.contains(id) || replica.state == ReplicaState::Quarantined);
+        database.follow_region();
+        self.databases.insert(database.id, database);
+        Ok(())
+    }
+
+    /// (safety:surplus-is-kept)
+    fn keep_surplus(
+        &mut self,
+        database: &Database,
+        region: &str,
+        whole_until_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Changed {
+        let whole = (WHOLE_UNTIL.0.to_owned(), whole_until_ms.map(|ms| ms.to_string()).unwrap_or_default());
+        self.set_database_facts(database.id, [IS_SURPLUS.entry(true), whole].into())?;
+        let (name, id) = (self.full_name(database), database.id);
+        if database.phase != Phase::Creating {
+            let reason = format!(
+                "it may have commits that {region} lacks; UNDROP DATABASE {name} ID {id} AS … opens it"
+            );
+            self.record_geo(id, name, reason, now_ms);
+        }
+        self.set_apart(id, format!("the failover to region {region}"), now_ms)
+    }
+}
+
+fn no_switch() -> CommandError {
+    CommandError::WrongPhase("no switch is at that step".to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,172 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::regions::news::RegionNews;
+use crate::regions::{Region, RegionPeer};
+use crate::{ClusterId, Command, Lsn, NodeRecord, OperationState, Position, Timeline};
+
+const LEADER: NodeId = NodeId(1);
+
+fn region(id: u128) -> PartitionMap {
+    let mut map = PartitionMap { cluster: Some(ClusterId(id)), ..PartitionMap::default() };
+    (1..=3).for_each(|id| drop(map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(id))))));
+    map.regions.all.insert(
+        "other".into(),
+        Extensible(Region { peer: Some(RegionPeer::default()), ..Region::default() }),
+    );
+    map
+}
+
+fn create(map: &mut PartitionMap, name: &str) -> Result<(), CommandError> {
+    let create = Command::CreateDatabase {
+        server: "s".into(),
+        name: name.into(),
+        placement: [1, 2, 3].map(NodeId).into(),
+        now_ms: 0,
+    };
+    let CommandResult::Operation { id, database } = map.apply(create)? else { panic!("no operation") };
+    change(map, database, DatabaseChange::Stabilize { lineage: None });
+    map.end_operation(id, OperationState::Done, 0).map(drop)
+}
+
+fn change(map: &mut PartitionMap, id: DatabaseId, change: DatabaseChange) {
+    let mut database = map.databases[&id].clone();
+    database.change(change).unwrap();
+    map.databases.insert(id, database);
+}
+
+fn server(map: &PartitionMap) -> ServerId {
+    map.server_named("s").unwrap().id
+}
+
+fn app(map: &PartitionMap) -> &Database {
+    map.database_named("s", "app").unwrap()
+}
+
+fn geo(map: &mut PartitionMap, command: GeoCommand) {
+    map.apply(Command::Geo(command)).unwrap();
+}
+
+/// What `to` would record now. Its copies have all WAL if `holds`.
+fn news(from: &PartitionMap, to: &PartitionMap, holds: bool) -> GeoCommand {
+    let mut servers = from.news_for("other");
+    servers.iter_mut().for_each(|server| server.digest = from.last_id);
+    let ids =
+        servers.iter().flat_map(|server| &server.manifest).flat_map(|manifest| manifest.databases.keys());
+    let here = to.databases.values().filter(|_| holds);
+    GeoCommand::Hear(Box::new(Extensible(HeardNews {
+        region: "other".into(),
+        revision: to.regions.all["other"].0.revision,
+        ending: servers.iter().filter(|server| server.is_ending).map(|server| server.key.clone()).collect(),
+        placements: ids.map(|id| (id.clone(), Ok([1, 2, 3].map(NodeId).into()))).collect(),
+        holders: here
+            .map(|database| (to.geo_id(database), Configuration::of(database.copies()).unwrap()))
+            .collect(),
+        news: RegionNews { servers, ended: from.regions.all["other"].0.ended.clone() },
+        coordinator: LEADER,
+        now_ms: 0,
+    })))
+}
+
+fn tell(from: &PartitionMap, to: &mut PartitionMap) {
+    geo(to, news(from, to, true));
+}
+
+/// The first owns `s.app`.
+fn pair() -> [PartitionMap; 2] {
+    let (mut east, mut west) = (region(1), region(2));
+    east.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "v".into() }).unwrap();
+    create(&mut east, "app").unwrap();
+    geo(&mut east, GeoCommand::Set { server: "s".into(), region: Some("other".into()), now_ms: 0 });
+    tell(&east, &mut west);
+    [east, west]
+}
+
+fn offer(map: &mut PartitionMap) {
+    let (server, Database { id, current, epoch, .. }) = (server(map), app(map).clone());
+    geo(map, GeoCommand::Drain { server, now_ms: 0 });
+    assert!(
+        map.apply(Command::Geo(GeoCommand::Offer { server, now_ms: 0 })).is_err(),
+        "its database has not stopped"
+    );
+    change(map, id, DatabaseChange::Elect { coordinator: LEADER });
+    let end = Position { epoch, lsn: Lsn(0x100), timeline: Timeline(1) };
+    change(map, id, DatabaseChange::HandOver { coordinator: LEADER, current, end });
+    geo(map, GeoCommand::Offer { server, now_ms: 0 });
+}
+
+fn force(map: &mut PartitionMap) {
+    let copy = ForcedCopy { configuration: Configuration::of(app(map).copies()), whole_until_ms: Some(7) };
+    let (server, copies) = (server(map), [(app(map).id, copy)].into());
+    geo(map, GeoCommand::Force { server, copies, coordinator: LEADER, now_ms: 0 });
+}
+
+fn roles(maps: [&PartitionMap; 2]) -> [&'static str; 2] {
+    maps.map(|map| map.geo(server(map)).unwrap().role_name())
+}
+
+#[test]
+fn only_the_owner_changes_a_server() {
+    let [mut east, mut west] = pair();
+    assert!(app(&west).is_following() && west.geo_id(app(&west)) == east.geo_id(app(&east)));
+    assert!(create(&mut west, "more").unwrap_err().to_string().contains("do this there"));
+    create(&mut east, "more").unwrap();
+    tell(&east, &mut west);
+    assert_eq!(west.geo_databases(server(&west)).count(), 2);
+    assert!(east.apply(Command::DropServer { name: "s".into() }).is_err());
+}
+
+#[test]
+fn a_planned_switch_keeps_the_replicas_of_the_former_owner() {
+    let [mut east, mut west] = pair();
+    let replicas = app(&east).replicas.clone();
+    offer(&mut east);
+    assert!(create(&mut east, "more").is_err());
+    tell(&east, &mut west);
+    assert_eq!(roles([&east, &west]), ["switching", "owner"]);
+    assert!(app(&west).epoch > app(&east).epoch);
+    tell(&west, &mut east);
+    assert_eq!((roles([&east, &west]), &app(&east).replicas), (["follower", "owner"], &replicas));
+    assert!(app(&east).is_following() && east.tenants.dropped.is_empty());
+}
+
+#[test]
+fn an_offer_that_was_declined_is_not_taken_later() {
+    let [mut east, mut west] = pair();
+    offer(&mut east);
+    let (late, declined, offering) = (news(&east, &west, true), news(&east, &west, false), east.clone());
+    geo(&mut west, declined);
+    tell(&west, &mut east);
+    assert!(west.apply(Command::Geo(late)).is_err());
+    tell(&offering, &mut west);
+    assert_eq!((roles([&east, &west]), app(&east).phase.name()), (["owner", "follower"], "electing"));
+}
+
+#[test]
+fn after_a_forced_failover_the_former_owner_keeps_its_database() {
+    for has_offered in [false, true] {
+        let [mut east, mut west] = pair();
+        let former = app(&east).id;
+        if has_offered {
+            offer(&mut east);
+        }
+        force(&mut west);
+        geo(&mut east, GeoCommand::AfterOutage { now_ms: 0 });
+        assert!(east.is_closed(app(&east)));
+        (0..2).for_each(|_| tell(&west, &mut east));
+        let kept = &east.tenants.dropped[&former];
+        assert!(kept.is_surplus() && WHOLE_UNTIL.of(Some(&kept.facts)) == Some(7));
+        assert!(app(&east).is_following() && app(&east).id != former);
+    }
+}
+
+#[test]
+fn turning_it_off_ends_in_both_regions() {
+    let [mut east, mut west] = pair();
+    geo(&mut east, GeoCommand::Set { server: "s".into(), region: None, now_ms: 0 });
+    tell(&west, &mut east);
+    assert!(east.geo(server(&east)).is_some(), "the follower has not heard of it");
+    tell(&east, &mut west);
+    tell(&west, &mut east);
+    assert!(west.servers.is_empty() && west.databases.is_empty() && east.regions.servers.is_empty());
+}

@@ -1,0 +1,169 @@
+//! What follows a server to its other region, and how the copies there catch up and heal.
+
+use anyhow::{Context, ensure};
+use quorate_integration::driver::http_get;
+use quorate_integration::regions::RegionSide::{East, West};
+use quorate_integration::regions::{LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, with_regions};
+use quorate_integration::sql::expect_sqlstate;
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait};
+
+fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
+    Endpoint::new(regions.client_ports(side)[0], "demo", "demo", database)
+}
+
+async fn until_none(
+    regions: &LocalRegions,
+    side: RegionSide,
+    statement: &str,
+    values: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    wait::until(&format!("{statement} without {values:?}"), SETTLE_LIMIT, async || {
+        let rows = regions.admin(side).await?.rows(statement).await?;
+        Ok(if rows.iter().any(|row| has(row, values)) { Err(rows) } else { Ok(()) })
+    })
+    .await
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn roles_settings_and_databases_follow_and_a_drill_disturbs_nobody() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        let (east, west) = (regions.admin(East).await?, regions.admin(West).await?);
+        ensure!(east.expect_error("ALTER SERVER demo SET geo = 'north'").await?.1.contains("north"));
+        regions.copy_demo().await?;
+        let app = through(regions, West, "app").session().await?;
+        app.run("CREATE TABLE t AS SELECT generate_series(1, 1000) i").await?;
+        app.run("CREATE ROLE clerk LOGIN PASSWORD 'first'").await?;
+        app.run("GRANT CONNECT ON DATABASE app TO clerk; GRANT SELECT ON t TO clerk; ALTER ROLE clerk PASSWORD 'second'").await?;
+        app.run("CREATE DATABASE orders").await?;
+        east.run_operation("CREATE DATABASE demo.scratch", SETTLE_LIMIT).await?;
+        east.rows("ALTER DATABASE demo.scratch SET geo = 'off'; ALTER SERVER demo SET work_mem = '9MB'")
+            .await?;
+        for database in ["orders", "app"] {
+            regions.until_copied(East, database).await?;
+        }
+        until_none(regions, West, "SHOW DATABASES", &[("database", "scratch")]).await?;
+        expect_sqlstate(
+            through(regions, West, "scratch").connect().await,
+            "57P03",
+            "a database of east alone",
+        )?;
+        for statement in [
+            "CREATE DATABASE demo.more",
+            "DROP DATABASE demo.app",
+            "ALTER SERVER demo RESET geo",
+            "DROP SERVER demo",
+        ] {
+            let (_, refusal) = west.expect_error(statement).await?;
+            ensure!(refusal.contains("east"), "{statement}: {refusal}");
+        }
+
+        west.run_operation("DRILL DATABASE demo.app", SETTLE_LIMIT).await?;
+        let drill = Endpoint {
+            user: "clerk".to_owned(),
+            ..through(regions, West, "app_drill").with_password("second")
+        };
+        ensure!(drill.session().await?.value("SELECT count(*) FROM t").await?.as_deref() == Some("1000"));
+        through(regions, West, "app_drill").session().await?.run("DELETE FROM t").await?;
+        west.run_operation("DROP DATABASE demo.app_drill PURGE", SETTLE_LIMIT).await?;
+
+        let checked = east.rows("SWITCHOVER SERVER demo CHECK").await?;
+        ensure!(
+            has(&checked[0], &[("result", "ready")]) && checked[0].text("detail")?.contains("scratch"),
+            "{checked:?}"
+        );
+        east.rows_within("SWITCHOVER SERVER demo TO REGION west", SETTLE_LIMIT).await?;
+        let clerk = drill.with_database("app").session().await?;
+        let seen = clerk.value("SELECT count(*) || ' ' || current_setting('work_mem') FROM t").await?;
+        ensure!(seen.as_deref() == Some("1000 9MB"), "{seen:?}");
+        through(regions, East, "orders").session().await?.run("CREATE TABLE later ()").await?;
+        through(regions, East, "scratch").session().await?.run("CREATE TABLE stayed ()").await?;
+        regions.settle(West).await?;
+        for (column, admin) in [("geo_seed_bytes", &east), ("geo_wal_bytes", &east), ("geo_wal_bytes", &west)]
+        {
+            let usage = admin.rows("SHOW USAGE").await?;
+            ensure!(
+                usage.iter().any(|row| row.number::<u64>(column).is_ok_and(|bytes| bytes > Some(0))),
+                "{usage:?}"
+            );
+        }
+
+        west.rows("DROP DATABASE demo.orders").await?;
+        until_none(regions, East, "SHOW DATABASES", &[("database", "orders")]).await?;
+        let copy = east.database(DEMO_DATABASE).await?.replicas.remove(0).data_directory;
+        west.rows("ALTER SERVER demo RESET geo").await?;
+        for side in [East, West] {
+            until_none(regions, side, "SHOW GEO", &[]).await?;
+        }
+        wait::until_true("the copy is deleted", SETTLE_LIMIT, || !copy.exists()).await?;
+        clerk.run("SELECT FROM t").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_absent_follower_holds_nothing_back_and_catches_up() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        let (east, app) = (regions.admin(East).await?, through(regions, East, "app").session().await?);
+        east.rows("ALTER DATABASE demo.app SET max_wal_size = '64MB'").await?;
+        regions.set_cut(true).await?;
+        app.run("CREATE TABLE t (i int, filler text)").await?;
+        let first = east.database(DEMO_DATABASE).await?.primary()?.flushed()?;
+        let segment = format!("{:08X}{:08X}", first.0 >> 32, (first.0 >> 24) & 0xff);
+        let mut rows = 0;
+        wait::until("the owner has recycled the WAL", SETTLE_LIMIT, async || {
+            app.run("INSERT INTO t SELECT i, repeat('x', 1000) FROM generate_series(1, 16000) i").await?;
+            rows += 16_000;
+            east.run_operation("SWITCHOVER DATABASE demo.app", SETTLE_LIMIT).await?;
+            let wal = east.database(DEMO_DATABASE).await?.primary()?.data_directory.join("pg_wal");
+            let is_there = std::fs::read_dir(wal)?
+                .flatten()
+                .any(|file| file.file_name().to_string_lossy().ends_with(&segment));
+            Ok(if is_there { Err(rows) } else { Ok(()) })
+        })
+        .await?;
+
+        let is_behind = |row: &_| has(row, &[("state", "failing")]);
+        ensure!(
+            regions.until_geo(West, "the lag is known", is_behind).await?.number::<f64>("lag_s")? > Some(1.0)
+        );
+        let status = east.rows("SHOW STATUS").await?;
+        ensure!(
+            status.iter().any(|row| has(row, &[("subject", "geo"), ("severity", "degraded")])),
+            "{status:?}"
+        );
+        let checked = east.rows_within("SWITCHOVER SERVER demo CHECK", SETTLE_LIMIT).await?;
+        ensure!(has(&checked[0], &[("result", "blocked")]), "{checked:?}");
+        let (_, metrics) = http_get(regions.cluster(West).nodes()[0].http, "/metrics").await?;
+        let lag =
+            metrics.lines().find(|line| line.starts_with("quorate_geo_lag_seconds{")).context("no metric")?;
+        ensure!(lag.rsplit(' ').next().context("no value")?.parse::<f64>()? > 1.0, "{lag}");
+
+        let before = regions.admin(West).await?.database(DEMO_DATABASE).await?.replicas;
+        regions.set_cut(false).await?;
+        regions.settle(East).await?;
+        let after = regions.admin(West).await?.database(DEMO_DATABASE).await?.replicas;
+        ensure!(before.iter().zip(&after).all(|(a, b)| a.pid == b.pid), "they were seeded anew: {after:?}");
+
+        nemesis::lose_disk(&after[0])?;
+        nemesis::kill_postmaster(&after[1])?;
+        wait::until("both run again", SETTLE_LIMIT, async || {
+            let now = regions.admin(West).await?.database(DEMO_DATABASE).await?.replicas;
+            let is_new =
+                now.iter().all(|of| of.state == "running" && after[..2].iter().all(|old| old.pid != of.pid));
+            Ok(if is_new { Ok(()) } else { Err(now) })
+        })
+        .await?;
+        regions.settle(East).await?;
+        regions.lose(East).await?;
+        regions
+            .admin(West)
+            .await?
+            .rows_within("FORCE FAILOVER REGION east ACCEPT DATA LOSS", SETTLE_LIMIT)
+            .await?;
+        let count = regions.app(East).session().await?.value("SELECT count(*) FROM t").await?;
+        ensure!(count == Some(rows.to_string()), "{count:?} of {rows}");
+        Ok(())
+    });
+}
