@@ -134,8 +134,10 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
 }
 
 pub fn lack_of_backups(map: &PartitionMap) -> Option<String> {
-    let mut without =
-        map.databases.values().filter(|database| map.archive_policy(database).address.is_none());
+    let mut without = map.databases.values().filter(|database| {
+        map.archive_policy(database).address.is_none()
+            && map.database_value(database.id, &quorate_model::regions::servers::IS_DRILL).is_none()
+    });
     let first = map.full_name(without.next()?);
     Some(match without.count() {
         0 => format!("{first} has no backups"),

@@ -69,7 +69,10 @@ pub async fn of_following(
 ) -> Vec<String> {
     let map = node.map();
     if map.server_named(&theirs.name).is_some() {
-        return vec![format!("it has a server \"{}\" already", theirs.name)];
+        return vec![format!(
+            "it has a server \"{}\" already; DROP SERVER there, if nothing of it is needed",
+            theirs.name
+        )];
     }
     let layout = Layout::of(&map, &(node.parts.observe)(map.clone()).await);
     let lack = |(id, database)| {

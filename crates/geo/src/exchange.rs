@@ -22,8 +22,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long a request for news waits for some.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
-/// With many manifests on a slow link.
-const NEWS_LIMIT: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const GREET_EVERY: Duration = Duration::from_secs(30);
 /// The manifests of one answer end with the one that passes this size.
@@ -86,17 +84,19 @@ fn news_of(map: &PartitionMap, region: &str, known: &BTreeMap<String, u64>) -> (
     let ended = map.regions.all.get(region).map(|region| region.0.ended.clone()).unwrap_or_default();
     let (mut news, mut manifests, mut size) =
         (RegionNews { servers: map.news_for(region), ended }, Vec::new(), 0);
-    for server in &mut news.servers {
+    for (at, server) in news.servers.iter_mut().enumerate() {
         let (digest, bytes) = digest_of(&server.manifest);
-        let manifest = server
-            .manifest
-            .take()
-            .filter(|_| known.get(&server.key) != Some(&digest) && size < MANIFEST_BYTES);
-        (server.digest, size) = (digest, size + manifest.as_ref().map_or(0, |_| bytes));
-        manifests.push(manifest);
+        let lacking = server.manifest.take().filter(|_| known.get(&server.key) != Some(&digest));
+        manifests.extend(lacking.map(|manifest| (at, bytes, manifest)));
+        server.digest = digest;
     }
     let (digest, _) = digest_of(&news);
-    news.servers.iter_mut().zip(manifests).for_each(|(server, manifest)| server.manifest = manifest);
+    // The caller asks again and again for those that it cannot follow whole.
+    manifests.sort_by_key(|(at, ..)| !known.contains_key(&news.servers[*at].key));
+    for (at, bytes, manifest) in manifests {
+        news.servers[at].manifest = Some(manifest).filter(|_| size < MANIFEST_BYTES);
+        size += bytes;
+    }
     (digest, news)
 }
 
@@ -153,11 +153,15 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Strin
         .filter(|(_, geo)| geo.region == region && geo.follows() && geo.trouble.is_none());
     let request =
         RegionRequest::News { seen, known: complete.map(|(_, geo)| (geo.key.clone(), geo.digest)).collect() };
-    let (digest, news) =
-        match node.link.call(region, &request, NEWS_LIMIT).await.map_err(|failure| failure.to_string())? {
-            (RegionResponse::News { digest, news }, _) => (digest, news),
-            _ => return Err(CallFailure::unexpected().to_string()),
-        };
+    let (digest, news) = match node
+        .link
+        .call(region, &request, NEWS_WAIT + QUICK)
+        .await
+        .map_err(|failure| failure.to_string())?
+    {
+        (RegionResponse::News { digest, news }, _) => (digest, news),
+        _ => return Err(CallFailure::unexpected().to_string()),
+    };
     // This region's own record may have changed, and then the same news mean something else.
     let unless_changed =
         |map: &PartitionMap| if map.regions.servers == before.regions.servers { digest } else { 0 };
@@ -175,8 +179,10 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Strin
         ..HeardNews::default()
     };
     let (map, mut step) = (node.map(), "news");
+    // Clients wait for those, and placing takes time.
+    let is_urgent = servers.iter().any(|theirs| map.is_ownership_news(region, theirs));
     for theirs in servers {
-        let is_placed = place_new(node, &map, &theirs, &mut heard).await;
+        let is_placed = !is_urgent && place_new(node, &map, &theirs, &mut heard).await;
         if is_placed || map.is_news(region, &theirs) {
             step = find_holders(node, &map, &theirs, &mut heard).await.unwrap_or(step);
             heard.news.servers.push(theirs);
@@ -240,27 +246,31 @@ async fn place_new(
         let _ = next.apply(Command::Geo(GeoCommand::Hear(Box::new(Extensible(heard)))));
         next
     };
-    let (mut seen, mut placed) = (None, 0);
-    for (id, database) in manifest.databases.iter().filter(|(id, _)| !here.contains(*id)) {
-        let remote = RemoteDatabase {
-            node: node.clone(),
-            region: heard.region.clone(),
-            id: id.clone(),
-            server: ServerId::default(),
-        };
-        let size_bytes = remote.offer().await.map_or(0, |offer| offer.size_bytes);
-        if seen.is_none() {
-            seen = Some((node.parts.observe)(map.clone()).await);
+    let new = Vec::from_iter(manifest.databases.iter().filter(|(id, _)| !here.contains(*id)));
+    let seen = if new.is_empty() { Default::default() } else { (node.parts.observe)(map.clone()).await };
+    let (mut next, mut placed) = (after(heard), 0);
+    for chunk in new.chunks(PLACEMENTS_AT_ONCE) {
+        let offers = futures::future::join_all(Vec::from_iter(chunk.iter().map(|(id, _)| {
+            let remote = RemoteDatabase {
+                node: node.clone(),
+                region: heard.region.clone(),
+                id: (*id).clone(),
+                server: ServerId::default(),
+            };
+            async move { remote.offer().await }
+        })))
+        .await;
+        for ((id, database), offer) in chunk.iter().zip(&offers) {
+            let size_bytes = offer.as_ref().map_or(0, |offer| offer.size_bytes);
+            let placement =
+                checks::place(&Layout::of(&next, &seen), (&theirs.name, manifest), database, size_bytes);
+            let is_placed = placement.is_ok();
+            heard.placements.insert((*id).clone(), placement);
+            if is_placed {
+                (next, placed) = (after(heard), placed + 1);
+            }
         }
-        let placement = checks::place(
-            &Layout::of(&after(heard), seen.get_or_insert_default()),
-            (&theirs.name, manifest),
-            database,
-            size_bytes,
-        );
-        placed += usize::from(placement.is_ok());
-        heard.placements.insert(id.clone(), placement);
-        if placed == PLACEMENTS_AT_ONCE {
+        if placed > 0 || offers.iter().any(|offer| matches!(offer, Err(CallFailure::Unanswered(_)))) {
             break;
         }
     }

@@ -1,6 +1,6 @@
 //! This node's connections to other regions. Each carries one call at a time, and is kept for the next.
 
-use crate::wire::{self, MAX_RESPONSE_BYTES, RegionRequest, RegionResponse, printable};
+use crate::wire::{self, RegionRequest, RegionResponse, printable};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -9,9 +9,9 @@ use quorate_model::regions::{RegionPeer, RegionSecret};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
+use quorate_transport::PeerStream;
 use quorate_transport::enrolment::EnrolmentError;
 use quorate_transport::region::RegionKey;
-use quorate_transport::{PeerStream, read_frame};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -192,11 +192,7 @@ impl RegionLink {
                     None => break,
                 },
             };
-            let asking = async {
-                wire::write(&mut connection.stream, &message).await?;
-                read_frame(&mut connection.stream, MAX_RESPONSE_BYTES).await
-            };
-            let answer = timeout(deadline, asking).await.unwrap_or_else(|late| Err(late.into()));
+            let answer = wire::ask(&mut connection.stream, &message, deadline).await;
             let (why, may_go_on) = match answer.map(|message| wire::split(&message)) {
                 Ok(Some((RegionResponse::Refused(why), _))) => {
                     return Err(CallFailure::Refused(printable(&why)));

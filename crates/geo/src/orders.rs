@@ -101,11 +101,20 @@ pub async fn switch(node: &GeoNode, server: ServerId) -> Result<(), SqlError> {
     .await;
     node.propose("drain", GeoCommand::Drain { server, now_ms: unix_ms() }).await.map_err(sql_error)?;
     let mut watch = node.link.map.watch();
-    let has_ended = |geo: &GeoServer| geo.follows() || geo.ownership.may_serve();
+    // This node's map may not show the drain yet.
+    let since_ms = map.geo(server).map(|geo| geo.since_ms);
+    let has_ended =
+        |geo: &GeoServer| Some(geo.since_ms) != since_ms && (geo.follows() || geo.ownership.may_serve());
     let ended = async {
         watch.wait_for(|map| map.geo(server).is_none_or(has_ended)).await.ok()?.geo(server).cloned()
     };
+    let is_set_apart =
+        |of: &Database| node.map().tenants.dropped.get(&of.id).is_some_and(|kept| kept.is_surplus());
     match timeout(DRAIN_LIMIT + ANSWER_LIMIT, ended).await.ok().flatten() {
+        Some(geo) if map.geo_databases(server).any(is_set_apart) => {
+            Err(SqlError::wrong_state(format!("a failover was forced in {} before the switch had ended", geo.region))
+                .hint("SHOW GEO lists the databases that this region has kept."))
+        }
         Some(geo) if geo.follows() => Ok(()),
         Some(geo) => Err(SqlError::wrong_state(format!("the switch was given up: {}", geo.trouble.as_deref().unwrap_or("this region was down")))
             .hint("This region still owns the server, and opens it again.")),
@@ -118,15 +127,15 @@ pub async fn switch(node: &GeoNode, server: ServerId) -> Result<(), SqlError> {
 fn forced_copy(progress: &NodeProgress, database: &Database) -> ForcedCopy {
     let ranked = progress.ranked(database);
     let is_empty = |replica: &_| progress.copies.get(replica).is_some_and(|copy| copy.has_no_data);
-    let mut others =
-        Vec::from_iter(database.copies().filter(|replica| ranked.iter().all(|(_, known)| known != replica)));
-    others.sort_by_key(is_empty);
-    others.retain(|_| ranked.len() < 2);
-    let configuration = Configuration::of(ranked.iter().map(|(_, replica)| *replica).chain(others));
+    let others = database
+        .copies()
+        .filter(|replica| !is_empty(replica) && ranked.iter().all(|(_, known)| known != replica));
+    let others = others.filter(|_| ranked.len() < 2);
+    let configuration = Configuration::of_any(ranked.iter().map(|(_, replica)| *replica).chain(others));
     let whole_until_ms = second_best(ranked.iter().map(|(held, _)| *held))
         .map(|held| held.whole_until_ms)
         .filter(|ms| *ms > 0);
-    ForcedCopy { configuration: configuration.filter(|all| !is_empty(&all.primary)), whole_until_ms }
+    ForcedCopy { configuration, whole_until_ms }
 }
 
 /// Returns when its databases are open, or have not opened for long.
@@ -151,7 +160,40 @@ pub async fn force(node: &GeoNode, server: ServerId) -> Result<Vec<ForcedDatabas
     let result = |database: &Database| ForcedDatabase {
         name: database.name.clone(),
         whole_until_ms: copies.get(&database.id).and_then(|copy| copy.whole_until_ms),
-        phase: after.databases.get(&database.id).map(|now| now.phase.name()),
+        phase: after
+            .databases
+            .get(&database.id)
+            .map(|now| if now.is_read_only() { "read-only" } else { now.phase.name() }),
     };
     Ok(map.geo_databases(server).map(result).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::progress::FollowerState;
+    use crate::wire::HeldWal;
+    use quorate_model::{NodeId, NodeRecord};
+
+    #[test]
+    fn a_forced_failover_opens_the_only_copy_with_data_alone() {
+        let (mut map, placement) = (PartitionMap::default(), Vec::from([1, 2, 3].map(NodeId)));
+        let nodes = placement.iter().map(|node| Command::RegisterNode(NodeRecord::sample(*node)));
+        let server = Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "v".into() };
+        map.apply(Command::Batch(nodes.chain([server]).collect())).unwrap();
+        map.apply(Command::CreateDatabase { server: "s".into(), name: "d".into(), placement, now_ms: 0 })
+            .unwrap();
+        let (database, empty) = (
+            map.database_named("s", "d").unwrap(),
+            FollowerState { has_no_data: true, ..Default::default() },
+        );
+        let mut progress = NodeProgress {
+            copies: database.copies().map(|of| (of, empty.clone())).collect(),
+            ..Default::default()
+        };
+        assert_eq!(forced_copy(&progress, database).configuration, None);
+        let last = database.copies().last().unwrap();
+        progress.copies.insert(last, FollowerState { held: Some(HeldWal::default()), ..Default::default() });
+        assert_eq!(forced_copy(&progress, database).configuration, Some(Configuration::lone(last)));
+    }
 }

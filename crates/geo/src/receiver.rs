@@ -5,7 +5,7 @@
 
 use crate::context::{FollowingReplica, GeoNode, monotonic_ms};
 use crate::link::{CallFailure, QUICK};
-use crate::remote_archive::{OpenArchive, RemoteDatabase};
+use crate::remote_archive::{OpenArchive, RESERVE_PERCENT, RemoteDatabase};
 use crate::sender::IDLE_ANSWER;
 use crate::state::HistoryNews;
 use crate::wire::{DatabaseCall, HeldWal, RegionResponse, WalAnswer, WalRequest};
@@ -33,12 +33,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const PACE: Duration = Duration::from_millis(30);
 /// For the standby's flush, which the next request reports.
 const FLUSH_WAIT: Duration = Duration::from_millis(200);
-/// An answer of four megabytes at 100 kB/s.
+/// The owner reads older WAL from its disk.
 const BACKLOG_LIMIT: Duration = Duration::from_secs(45);
 /// While the owner's primary changes, and after other failures.
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 const OFFER_LASTS: Duration = Duration::from_secs(60);
+/// On a full disk, a replica that has this much left to replay gets no more.
+const MAX_BACKLOG_BYTES: u64 = 256 << 20;
 /// A longer record is passed on before it is whole. If the owner's primary is lost just then, the replica is seeded anew.
 const MAX_HELD_BYTES: usize = 32 << 20;
 
@@ -64,6 +66,7 @@ struct RegionFeed {
     instance: Instance,
     facts: BranchFacts,
     state: Arc<FollowingReplica>,
+    replayed: parking_lot::Mutex<Lsn>,
 }
 
 /// Checks the WAL as it comes, and holds a record back until it is whole.
@@ -129,7 +132,13 @@ impl RegionFeed {
             wal.learn(own.timelines);
             wal.revealed = wal.revealed.max(newest);
         }
-        Some(RegionFeed { remote, instance, facts: BranchFacts { major, system, segments }, state })
+        Some(RegionFeed {
+            remote,
+            instance,
+            facts: BranchFacts { major, system, segments },
+            state,
+            replayed: Default::default(),
+        })
     }
 
     /// False if it is from a former primary. After a longer one, the cursor begins anew: its last bytes may be behind the fork.
@@ -166,6 +175,12 @@ impl RegionFeed {
         bytes: (Lsn, &[u8]),
         (timeline, to): (Timeline, &WalSink),
     ) -> ArchiveResult<()> {
+        let is_full = || self.remote.node.parts.backups.free_bytes(RESERVE_PERCENT) == Some(0);
+        while cursor.sent.since(*self.replayed.lock()) > MAX_BACKLOG_BYTES && is_full() {
+            self.state.wal.lock().trouble =
+                Some("the disk is full, so it first replays the WAL that it has".to_owned());
+            sleep(LONG_PAUSE).await;
+        }
         let fork = self.timelines().end_of(timeline).unwrap_or_default();
         let ready =
             cursor.push(bytes, fork).inspect_err(|_| *cursor = WalCursor::new(self.facts, cursor.sent));
@@ -351,7 +366,8 @@ impl WalFeed for RegionFeed {
         }
     }
 
-    fn note_report(&self, flushed: Lsn, _: Lsn) {
+    fn note_report(&self, flushed: Lsn, replayed: Lsn) {
+        *self.replayed.lock() = replayed;
         self.state.wal.lock().note_flush(flushed);
         self.state.flushed.notify_waiters();
     }

@@ -27,14 +27,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-/// A pack at 30 kB/s, or the listing of weeks of WAL.
+/// For the owner's store to give a pack, or the listing of weeks of WAL.
 const OBJECT_LIMIT: Duration = Duration::from_secs(600);
 /// A seed of hours must not begin again for a cut of minutes.
 const SEED_PATIENCE: Duration = Duration::from_secs(1_800);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// The databases on the disk keep this share of it.
-const RESERVE_PERCENT: u64 = 3;
+pub const RESERVE_PERCENT: u64 = 3;
 
 /// A database in its owner's region.
 #[derive(Clone)]
@@ -217,6 +217,10 @@ impl RegionSeeder for ArchiveSeeder {
                 // The agent stops this when it sees the same.
                 if let Some(remote) = RemoteDatabase::of(&node, &map, instance.database()) {
                     let state = node.replica_state(&map.databases[&instance.database()], instance.replica());
+                    // A replica that has lost its data holds nothing of what it had.
+                    let trouble = state.wal.lock().trouble.take();
+                    *state.wal.lock() = Default::default();
+                    state.wal.lock().trouble = trouble;
                     let result = lay_out(&remote, &state, &data, &progress).await;
                     state.wal.lock().trouble = result.as_ref().err().and_then(SeedFailure::trouble);
                     match result {

@@ -102,7 +102,9 @@ impl Geo {
     /// This region's role for the server, and whether clients should come here for it. `None` if there is no such server.
     pub fn ownership(&self, server: &str) -> Option<(&'static str, bool)> {
         let map = self.0.link.known();
-        Some(match map.geo(map.server_named(server)?.id).filter(|geo| !geo.is_ending) {
+        let server = map.server_named(server)?.id;
+        Some(match map.geo(server).filter(|geo| !geo.is_ending) {
+            None if map.is_remnant(server) => ("none", false),
             None => ("owner", true),
             Some(geo) if geo.follows() || geo.is_closed() => (geo.role_name(), false),
             Some(_) if !self.node().is_ok_and(GeoNode::is_confirmed) => ("closed", false),

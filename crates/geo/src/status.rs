@@ -2,10 +2,12 @@
 
 use crate::context::GeoNode;
 use crate::link::CallFailure;
-use crate::progress::{NodeProgress, gather};
+use crate::progress::{NodeProgress, PrimaryProgress, gather};
 use crate::state::second_best;
 use crate::wire::{CopySummary, GeoLag, RegionRequest, RegionResponse, printable};
+use quorate_clock::unix_ms;
 use quorate_model::regions::servers::{GeoServer, WHOLE_UNTIL};
+use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{Database, PartitionMap, Phase, Server};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -98,30 +100,40 @@ pub async fn ask_copies(node: &GeoNode, region: &str) -> Result<RegionCopies, Ca
     }
 }
 
-/// The owner's own knowledge of the lag comes first: it has the end of the WAL.
 fn as_owner(
     map: &PartitionMap,
     progress: &NodeProgress,
     database: &Database,
     theirs: &Result<RegionCopies, CallFailure>,
 ) -> CopySummary {
-    let (own, key) = (
-        progress.primaries.get(&database.id).cloned().unwrap_or_default(),
-        map.geo(database.server).map(|geo| &geo.key),
-    );
-    let told = match theirs.as_ref().map(|all| all.get(key?)) {
+    let (own, geo) =
+        (progress.primaries.get(&database.id).cloned().unwrap_or_default(), map.geo(database.server));
+    let told = match theirs.as_ref().map(|all| all.get(&geo?.key)) {
         Err(failure) => {
             CopySummary { copies: own.copies, trouble: Some(failure.to_string()), ..CopySummary::default() }
         }
-        Ok(None) => CopySummary::default(),
+        Ok(None) => {
+            let is_late = geo.is_some_and(|geo| unix_ms().saturating_sub(geo.since_ms) > LAGGING_MS);
+            let why = "the other region does not follow it; it may have a server of that name";
+            CopySummary { trouble: is_late.then(|| why.to_owned()), ..CopySummary::default() }
+        }
         Ok(Some((trouble, databases))) => databases
             .get(&map.geo_id(database))
             .cloned()
             .unwrap_or(CopySummary { trouble: trouble.clone(), ..CopySummary::default() }),
     };
     let [trouble, progress] = [told.trouble, told.progress].map(|text| text.as_deref().map(printable));
-    let lag = own.lag.or(told.lag).filter(|_| told.copies > 0 || theirs.is_err());
-    CopySummary { copies: told.copies, held: own.held.or(told.held), lag, trouble, progress }
+    let told = CopySummary { trouble, progress, ..told };
+    combined(&own, told, theirs.is_ok())
+}
+
+/// The owner has the end of the WAL, so its own figures count, unless it knows fewer copies: those that read the archive ask it
+/// nothing.
+fn combined(own: &PrimaryProgress, told: CopySummary, is_told: bool) -> CopySummary {
+    if is_told && (told.copies == 0 || own.copies < told.copies.min(2)) {
+        return told;
+    }
+    CopySummary { held: own.held.or(told.held), lag: own.lag.or(told.lag), ..told }
 }
 
 fn judge(geo: &GeoServer, copies: &CopySummary) -> (GeoState, Option<String>) {
@@ -210,9 +222,13 @@ pub async fn rows(node: &GeoNode) -> Vec<GeoRow> {
             map.tenants.dropped.values().filter(|kept| kept.record.server == server.id && kept.is_surplus())
         {
             let which = format!("DATABASE {} ID {}", map.full_name(&kept.record), kept.record.id);
-            let detail = format!(
-                "it may have commits that the failover lost; UNDROP {which} AS name opens it, PURGE {which} KEEP BACKUPS deletes it"
-            );
+            // Its instances are laid out for that name.
+            let opens = match kept.record.name == SERVER_DATABASE {
+                true => "it cannot be opened beside its successor".to_owned(),
+                false => format!("UNDROP {which} AS name opens it"),
+            };
+            let detail =
+                format!("it may have commits that the owner lacks; {opens}, PURGE {which} deletes it");
             let whole_until_ms = WHOLE_UNTIL.of(Some(&kept.facts));
             rows.push(GeoRow {
                 whole_until_ms,
@@ -221,4 +237,21 @@ pub async fn rows(node: &GeoNode) -> Vec<GeoRow> {
         }
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_current_copy_does_not_hide_two_that_read_the_archive() {
+        let told =
+            CopySummary { copies: 3, lag: Some(GeoLag { ms: 90_000, bytes: 1 }), ..CopySummary::default() };
+        let own =
+            |copies| PrimaryProgress { copies, lag: Some(GeoLag::default()), ..PrimaryProgress::default() };
+        assert_eq!(
+            [1, 2].map(|copies| combined(&own(copies), told.clone(), true).lag),
+            [told.lag, own(2).lag]
+        );
+    }
 }

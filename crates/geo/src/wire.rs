@@ -9,7 +9,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// A server with its roles and thousands of databases.
 pub const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -201,6 +203,29 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io
     stream.flush().await
 }
 
+/// `patience` limits each silence, and not the whole, so that a slow link still carries a large response.
+pub async fn ask(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    message: &[u8],
+    patience: Duration,
+) -> io::Result<Bytes> {
+    let asking = async {
+        write(stream, message).await?;
+        stream.read_u32().await
+    };
+    let (length, mut response) = (timeout(patience, asking).await?? as usize, Vec::new());
+    if length > MAX_RESPONSE_BYTES {
+        return Err(io::Error::other("its answer is too large"));
+    }
+    let mut rest = stream.take(length as u64);
+    while response.len() < length {
+        if timeout(patience, rest.read_buf(&mut response)).await?? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(response.into())
+}
+
 pub fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(MAX_TEXT_CHARS).collect()
 }
@@ -208,6 +233,25 @@ pub fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_slow_response_arrives_and_a_silent_one_does_not() {
+        let (mut near, mut far) = tokio::io::duplex(64);
+        let trickle = async {
+            for byte in [0, 0, 0, 120].into_iter().chain([7; 120]) {
+                far.write_u8(byte).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        assert_eq!(
+            tokio::join!(ask(&mut near, b"?", Duration::from_secs(2)), trickle).0.unwrap(),
+            [7; 120][..]
+        );
+        assert_eq!(
+            ask(&mut near, b"?", Duration::from_millis(10)).await.unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
+    }
 
     #[test]
     fn recorded_messages() {

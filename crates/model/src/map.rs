@@ -129,9 +129,11 @@ impl PartitionMap {
         self.fleet.drains.get(&node).is_some_and(|d| d.goal == DrainGoal::Restart && unix_ms < d.until_ms)
     }
 
-    /// Whether a leaving node holds no replica any more.
+    /// Whether a leaving node holds no replica any more, nor one of a database that only an operator may purge.
     pub fn is_vacated(&self, node: NodeId) -> bool {
-        self.is_leaving(node) && self.databases.on_node(node).all(|d| d.replicas_on(node).next().is_none())
+        self.is_leaving(node)
+            && self.databases.on_node(node).all(|d| d.replicas_on(node).next().is_none())
+            && !self.tenants.dropped.values().any(|kept| kept.is_surplus() && kept.has_copy_on(node))
     }
 
     /// A member, or a node that has joined and not started yet.

@@ -107,6 +107,10 @@ impl<'a> PrimaryWatcher<'a> {
         }
     }
 
+    fn is_surplus(&self) -> bool {
+        self.map.borrow().tenants.dropped.get(&self.database).is_some_and(|kept| kept.is_surplus())
+    }
+
     fn locate(&mut self) -> PrimaryLocation {
         locate_primary(&self.map.borrow_and_update(), self.database)
     }
@@ -117,6 +121,11 @@ impl<'a> PrimaryWatcher<'a> {
             match self.locate() {
                 PrimaryLocation::At { node, replica, epoch } => {
                     return Ok(Primary::new(node, replica, epoch));
+                }
+                PrimaryLocation::Gone if self.is_surplus() => {
+                    return Err(SqlError::unavailable("the database has failed over to another region")
+                        .fatal()
+                        .hint("Connect again."));
                 }
                 PrimaryLocation::Gone => {
                     return Err(SqlError::unknown_database("the database was dropped").fatal().hint(

@@ -127,7 +127,10 @@ const SWITCH_COLUMNS: &[Column] = &[
 const FORCE_COLUMNS: &[Column] = &[
     text("server", "The logical server."),
     text("database", "Its database."),
-    text("state", "open; lost if it had no copy here yet; else its phase."),
+    text(
+        "state",
+        "open; read-only until its only copy has a second; lost if it had no copy here yet; else its phase.",
+    ),
     text(
         "whole_until",
         "It has every commit that was acknowledged by then, by the former owner's clock. NULL if that is not known, or nothing is lost.",
@@ -160,6 +163,14 @@ async fn show_geo(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError
     Ok(session.geo()?.rows().await?.into_iter().map(row).collect())
 }
 
+fn no_such_region(map: &PartitionMap, name: &str) -> SqlError {
+    match map.regions.peers().find(|(_, peer)| peer.calls_us == name) {
+        Some((other, _)) => SqlError::wrong_state(format!("this is region \"{name}\""))
+            .hint(format!("Run the statement in {other}.")),
+        None => CommandError::NoSuchRegion(name.to_owned()).into(),
+    }
+}
+
 /// Refuses a value of `geo` that cannot work.
 pub async fn check_changes(
     session: &StatementContext,
@@ -176,6 +187,8 @@ pub async fn check_changes(
         return Ok(());
     };
     match owner {
+        SettingOwner::Server(_) if !map.regions.all.contains_key(value) => Err(no_such_region(map, value)),
+        SettingOwner::Server(server) if map.geo(server.id).is_some() => Ok(()),
         SettingOwner::Server(server) => {
             let reports = session.context.reports().await;
             let size = |database: &quorate_model::Database| {
@@ -216,7 +229,7 @@ impl ServerChoice {
         is_meant: impl Fn(&GeoServer) -> bool,
     ) -> Result<Vec<&'m Server>, SqlError> {
         if let Some(region) = self.region.as_ref().filter(|region| !map.regions.all.contains_key(*region)) {
-            return Err(CommandError::NoSuchRegion(region.clone()).into());
+            return Err(no_such_region(map, region));
         }
         let is_there = |geo: &GeoServer| self.region.as_ref().is_none_or(|region| *region == geo.region);
         let Some(name) = &self.server else {
@@ -358,12 +371,15 @@ impl AdminStatement for DrillDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let source = lookup::database(&map, &self.source)?;
-        if !source.is_following() || source.name == SERVER_DATABASE {
-            return Err(SqlError::wrong_state(format!(
-                "{} is no tenant's database that another region owns",
-                self.source
-            ))
-            .hint("Run a drill in the region that follows; SHOW GEO tells which that is."));
+        if source.name == SERVER_DATABASE {
+            return Err(SqlError::wrong_state(format!("{} cannot be copied", self.source))
+                .hint("Drill another database."));
+        } else if map.database_named(&self.source.server, &self.name).is_some() {
+            let taken = CommandError::AlreadyExists(format!("database \"{}\"", self.name));
+            return Err(SqlError::from(taken).hint("Drop the earlier drill, or give another name with AS."));
+        } else if !source.is_following() {
+            return Err(SqlError::wrong_state(format!("{} is not a copy of another region's", self.source))
+                .hint("Run a drill in the region that follows; SHOW GEO tells which that is."));
         }
         let name = DatabaseName { server: self.source.server.clone(), database: self.name.clone() };
         let special = SpecialNeeds {

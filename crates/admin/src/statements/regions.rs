@@ -119,7 +119,17 @@ struct DropRegion(String);
 #[async_trait::async_trait]
 impl AdminStatement for DropRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        session.current_map().await?.require(Some(Feature::Regions), "DROP REGION")?;
+        let map = session.current_map().await?;
+        map.require(Some(Feature::Regions), "DROP REGION")?;
+        if let Some((server, _)) = map.geo_servers().find(|(_, geo)| geo.region == self.0 && !geo.follows())
+            && matches!(session.geo()?.probe().await.get(&self.0), Some(RegionProbe::Connected { .. }))
+        {
+            return Err(SqlError::wrong_state(format!(
+                "{} has copies of server \"{}\"",
+                self.0, server.name
+            ))
+            .hint(format!("ALTER SERVER {} RESET geo deletes them.", server.name)));
+        }
         session.propose(Command::Region(RegionCommand::Drop(self.0.clone()))).await?;
         Ok(StatementResult::Done("DROP REGION"))
     }

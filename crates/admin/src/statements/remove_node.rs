@@ -55,6 +55,12 @@ impl AdminStatement for RemoveNode {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let node = find(&map, &self.name)?;
+        if let Some(names) = super::dropped::names(&map, |kept| kept.is_surplus() && kept.has_copy_on(node)) {
+            return Err(SqlError::wrong_state(format!(
+                "it has a copy of what a forced failover has left behind: {names}"
+            ))
+            .hint("UNDROP or PURGE that first; SHOW GEO has the statements."));
+        }
         if !map.is_leaving(node) {
             let layout = session.layout(&map).await;
             let warnings = check_removal(session.context.as_ref(), &map, node, &layout).await?;

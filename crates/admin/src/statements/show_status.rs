@@ -61,7 +61,12 @@ pub(super) async fn faults(session: &StatementContext) -> (Option<String>, Vec<S
         };
         survey.map.databases.values().filter_map(describe).collect()
     };
-    (None, with_survey(session.context.as_ref(), &session.context.map(), true, unwell).await)
+    let (context, map) = (session.context.as_ref(), session.context.map());
+    let (mut found, of_regions): (Vec<String>, _) =
+        tokio::join!(with_survey(context, &map, true, unwell), geo_faults(context, &map));
+    let grave = of_regions.into_iter().filter(|(.., of)| of.severity > Severity::Note);
+    found.extend(grave.map(|(name, _, of)| format!("{name}, in two regions: {}: {}", of.state, of.detail)));
+    (None, found)
 }
 
 async fn with_survey<T>(
@@ -92,8 +97,22 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     let has_majority = session.catch_up().await;
     let map = context.map();
     let (mut found, of_regions) =
-        tokio::join!(with_survey(context, &map, has_majority, complaints), geo_complaints(context, &map));
-    found.extend(of_regions);
+        tokio::join!(with_survey(context, &map, has_majority, complaints), geo_faults(context, &map));
+    for (name, copies, Complaint { severity, state, detail }) in of_regions {
+        let copies = copies.map(|copies| format!("{copies}/3"));
+        found.push((
+            severity,
+            vec![
+                "geo".into(),
+                name.into(),
+                severity.name().into(),
+                state.into(),
+                Null,
+                copies.into(),
+                detail.into(),
+            ],
+        ));
+    }
     found.sort_by_key(|(severity, _)| Reverse(*severity));
     let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
     let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
@@ -124,26 +143,18 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     Ok([first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect())
 }
 
-async fn geo_complaints(context: &dyn AdminContext, map: &PartitionMap) -> Vec<(Severity, ResultRow)> {
+/// Each with the name of its database or server, and its copies in the following region.
+async fn geo_faults(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+) -> Vec<(String, Option<usize>, Complaint)> {
     let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return Vec::new() };
-    let row = |row: quorate_geo::GeoRow| {
-        let Complaint { severity, state, detail } = crate::problems::of_geo(&row)?;
-        let name = row.database.map_or(row.server.clone(), |database| format!("{}.{database}", row.server));
-        let copies = row.copies.map(|copies| format!("{copies}/3"));
-        Some((
-            severity,
-            vec![
-                "geo".into(),
-                name.into(),
-                severity.name().into(),
-                state.into(),
-                Null,
-                copies.into(),
-                detail.into(),
-            ],
-        ))
+    let fault = |row: quorate_geo::GeoRow| {
+        let name =
+            row.database.as_ref().map_or(row.server.clone(), |database| format!("{}.{database}", row.server));
+        Some((name, row.copies, crate::problems::of_geo(&row)?))
     };
-    geo.rows().await.unwrap_or_default().into_iter().filter_map(row).collect()
+    geo.rows().await.unwrap_or_default().into_iter().filter_map(fault).collect()
 }
 
 fn size(map: &PartitionMap) -> String {

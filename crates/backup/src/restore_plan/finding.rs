@@ -179,7 +179,14 @@ fn archives_meant(
         );
     }
     if records.is_empty() {
-        return Err(records::no_archive(&name.to_string()));
+        let error = records::no_archive(&name.to_string());
+        return Err(match lookup::database(map, name).ok().and_then(|database| map.geo_of(database)) {
+            Some(geo) => error.hint(format!(
+                "Each region has the backups of its own time as the owner. Try in {}.",
+                geo.region
+            )),
+            None => error,
+        });
     }
     Ok(records.iter().map(|record| record.id).collect())
 }

@@ -78,6 +78,14 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
         ]);
         lines.extend(more(databases.len(), max_databases));
     }
+    let geo = of("geo");
+    if !geo.is_empty() {
+        let columns = ["name", "state", "copies", "detail"];
+        let rows =
+            geo.iter().take(max_databases).map(|row| columns.map(|name| row.text(name).to_owned()).into());
+        lines.extend([String::new(), table(&["in two regions", "state", "copies", "detail"], rows)]);
+        lines.extend(more(geo.len(), max_databases));
+    }
     printable(&lines.join("\n"))
 }
 

@@ -130,7 +130,7 @@ impl PartitionMap {
         self.check_new_name(&kept.record, &name)?;
         let mut record = Database { name, version: kept.record.version + 1, ..kept.record.clone() };
         if record.is_following() {
-            let all = crate::Configuration::of(record.copies());
+            let all = crate::Configuration::of_any(record.copies());
             let all =
                 all.ok_or_else(|| CommandError::Unsafe("it has too few replicas to open".to_owned()))?;
             record.force_open(all, Some(&kept.facts));

@@ -2,7 +2,7 @@
 
 use crate::regions::news::{DatabaseManifest, ServerManifest, ServerNews};
 use crate::regions::servers::{GeoServer, HandoverEnd, HandoverEnds, OFF, ORIGIN, WHOLE_UNTIL};
-use crate::tenants::{IS_NEW, TEMPLATE};
+use crate::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
 use crate::{Database, Facts, PartitionMap, Phase, Server, ServerId, SettingOwner, objective, settings};
 use std::collections::BTreeMap;
 
@@ -43,6 +43,12 @@ impl PartitionMap {
 
     fn is_geo_off(&self, database: &Database) -> bool {
         self.own_setting(SettingOwner::Database(database), &settings::GEO).is_some_and(|value| value == OFF)
+    }
+
+    /// Whether a server without a second region has no database but those that never left this one, like a former follower.
+    pub fn is_remnant(&self, server: ServerId) -> bool {
+        self.databases_of(server)
+            .all(|database| database.name == SERVER_DATABASE || self.is_geo_off(database))
     }
 
     /// The server's databases that are meant to be in both regions.
@@ -143,6 +149,8 @@ impl PartitionMap {
     /// Whether only the other region has a database of that name, with whether a copy is about to follow.
     pub fn is_elsewhere(&self, server: Option<&str>, name: &str) -> Option<(&str, bool)> {
         let mut meant = self.geo_servers().filter(|(of, _)| server.is_none_or(|server| of.name == server));
-        meant.find_map(|(_, geo)| Some((geo.region.as_str(), *geo.elsewhere.get(name)?)))
+        meant.find_map(|(_, geo)| {
+            Some((geo.region.as_str(), geo.awaited.contains(name) || *geo.elsewhere.get(name)?))
+        })
     }
 }

@@ -52,6 +52,8 @@ pub struct GeoServer {
     pub digest: u64,
     /// Those of the other region.
     pub elsewhere: UncopiedNames,
+    /// The owner's databases that have no copies here yet.
+    pub awaited: std::collections::BTreeSet<String>,
     /// What the follower could not do of the manifest, or why the owner has given its last switch up.
     pub trouble: Option<String>,
     /// When the role last changed.

@@ -27,8 +27,13 @@ impl Configuration {
 
     /// The first is the primary, and a commit needs one of the others. `None` of fewer than two.
     pub fn of(replicas: impl IntoIterator<Item = ReplicaId>) -> Option<Self> {
+        Configuration::of_any(replicas).filter(|all| !all.is_lone())
+    }
+
+    /// Like [`Configuration::of`], but one replica is a lone primary.
+    pub fn of_any(replicas: impl IntoIterator<Item = ReplicaId>) -> Option<Self> {
         let mut replicas = replicas.into_iter();
-        Some(Configuration::new(replicas.next()?, replicas, 1)).filter(|all| !all.is_lone())
+        Some(Configuration::new(replicas.next()?, replicas, 1))
     }
 
     /// A primary without voters: it serves reads, and every commit waits.

@@ -1,7 +1,7 @@
 //! What follows a server to its other region, and how the copies there catch up and heal.
 
 use anyhow::{Context, ensure};
-use quorate_integration::driver::http_get;
+use quorate_integration::driver::{self, http_get};
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, with_regions};
 use quorate_integration::sql::expect_sqlstate;
@@ -90,12 +90,17 @@ fn roles_settings_and_databases_follow_and_a_drill_disturbs_nobody() {
 
         west.rows("DROP DATABASE demo.orders").await?;
         until_none(regions, East, "SHOW DATABASES", &[("database", "orders")]).await?;
+        ensure!(east.expect_error("UNDROP DATABASE demo.orders").await?.1.contains("west"));
+        ensure!(west.expect_error("DROP REGION east").await?.1.contains("RESET geo"));
         let copy = east.database(DEMO_DATABASE).await?.replicas.remove(0).data_directory;
         west.rows("ALTER SERVER demo RESET geo").await?;
         for side in [East, West] {
             until_none(regions, side, "SHOW GEO", &[]).await?;
         }
         wait::until_true("the copy is deleted", SETTLE_LIMIT, || !copy.exists()).await?;
+        for (side, status) in [(East, 503), (West, 200)] {
+            ensure!(http_get(regions.cluster(side).nodes()[0].http, "/owner/demo").await?.0 == status);
+        }
         clerk.run("SELECT FROM t").await
     });
 }
@@ -133,6 +138,11 @@ fn an_absent_follower_holds_nothing_back_and_catches_up() {
             status.iter().any(|row| has(row, &[("subject", "geo"), ("severity", "degraded")])),
             "{status:?}"
         );
+        let printed =
+            driver::quorate(regions.cluster(East).nodes()[0].admin, "status", SETTLE_LIMIT).await?.out;
+        ensure!(printed.contains("in two regions") && printed.contains("does not answer"), "{printed}");
+        let doctor = east.rows_within("CHECK CLUSTER", SETTLE_LIMIT).await?;
+        ensure!(format!("{doctor:?}").contains("other region does not answer"), "{doctor:?}");
         let checked = east.rows_within("SWITCHOVER SERVER demo CHECK", SETTLE_LIMIT).await?;
         ensure!(has(&checked[0], &[("result", "blocked")]), "{checked:?}");
         let (_, metrics) = http_get(regions.cluster(West).nodes()[0].http, "/metrics").await?;

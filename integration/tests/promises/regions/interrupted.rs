@@ -5,8 +5,8 @@ use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, with_regions};
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, ClusterOptions, Ledger, failpoints, wait};
-use std::time::Duration;
+use quorate_integration::{AdminClient, ClusterOptions, Ledger, backups, failpoints, wait};
+use std::time::{Duration, SystemTime};
 
 /// With whether the step is the owner's.
 const STEPS: [(&str, bool); 8] = [
@@ -85,6 +85,7 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
         regions.copy_demo().await?;
         let [in_east, in_west] = [East, West].map(|side| regions.cluster(side).nodes()[0].app());
         in_east.session().await?.run("CREATE TABLE t (region text)").await?;
+        let before = SystemTime::now();
         regions.settle(East).await?;
         regions.set_cut(true).await?;
         regions.lose(East).await?;
@@ -93,6 +94,8 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
         expect_sqlstate(in_east.connect().await, "57P03", "a login while it is closed")?;
         regions.set_cut(false).await?;
         regions.settle(East).await?;
+        in_east.session().await?.run("CREATE TABLE later ()").await?;
+        regions.admin(East).await?.rows_within("BACKUP DATABASE demo.app", SETTLE_LIMIT).await?;
 
         regions.set_cut(true).await?;
         regions
@@ -105,10 +108,7 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
         regions.set_cut(false).await?;
         regions.settle(West).await?;
         let east = regions.admin(East).await?;
-        let dropped = east.rows("SHOW DROPPED").await?;
-        east.rows_within("UNDROP DATABASE demo.app AS kept", SETTLE_LIMIT)
-            .await
-            .with_context(|| format!("{dropped:?}"))?;
+        east.rows_within("UNDROP DATABASE demo.app AS kept", SETTLE_LIMIT).await?;
         for (database, expected) in [("app", "west"), ("kept", "east")] {
             let found = in_east
                 .with_database(database)
@@ -118,6 +118,13 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
                 .await?;
             ensure!(found.as_deref() == Some(expected), "{database} has {found:?}");
         }
+        east.run_operation("DROP DATABASE demo.kept PURGE", SETTLE_LIMIT).await?;
+        east.run_operation(
+            &format!("RESTORE DATABASE demo.app TO demo.past {}", backups::as_of(before)),
+            SETTLE_LIMIT,
+        )
+        .await?;
+        in_east.with_database("past").session().await?.run("SELECT FROM t").await?;
         regions.admin(West).await?.rows_within("SWITCHOVER REGION TO east", SETTLE_LIMIT).await?;
         regions.settle(East).await
     });

@@ -62,9 +62,8 @@ impl AdminStatement for ShowBackups {
         };
         let server_of =
             |database: &Database| map.servers.get(&database.server).map_or("", |server| &server.name);
-        let live = map.databases.values().filter(|d| {
-            !matches!(d.phase, Phase::Dropping | Phase::Following) && is_meant(server_of(d), &d.name)
-        });
+        let live =
+            map.databases.values().filter(|d| d.phase != Phase::Dropping && is_meant(server_of(d), &d.name));
         let archived = live.clone().filter(|database| map.archive_policy(database).address.is_some());
         let nodes = BTreeSet::from_iter(archived.filter_map(Database::primary_node));
         let statuses = match session.context.backups() {
@@ -74,7 +73,10 @@ impl AdminStatement for ShowBackups {
         let mut rows = Vec::new();
         for database in live {
             let (names, written) = ((server_of(database), &*database.name), map.backups.written(database.id));
-            rows.push(live_row(&map, database, names, written, statuses.get(&database.id)));
+            // Its owner writes its archive.
+            if !database.is_following() {
+                rows.push(live_row(&map, database, names, written, statuses.get(&database.id)));
+            }
             let ended = map.backups.of(database.id).filter(|record| record.life != ArchiveLife::Written);
             rows.extend(ended.map(|record| ended_row(&map, names, record)));
         }

@@ -11,10 +11,11 @@ use crate::{
     CommandError, CommandResult, Database, DatabaseId, Epoch, Extensible, Facts, NodeId, OperationState,
     PartitionMap, Server, ServerId, check_database_name, objective, settings,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// As many as a database has in its own region.
 const COPIES: u32 = 3;
+const NAMED_TROUBLES: usize = 3;
 
 impl PartitionMap {
     pub(super) fn begin_following(
@@ -37,9 +38,10 @@ impl PartitionMap {
     pub(super) fn end_following(&mut self, server: ServerId, now_ms: u64) -> Changed {
         self.geo_ids(server).into_iter().try_for_each(|id| self.delete_copy(id, now_ms))?;
         self.regions.servers.remove(&server);
-        let has_surplus =
-            self.tenants.dropped.values().any(|kept| kept.record.server == server && kept.is_surplus());
-        if !has_surplus && self.databases_of(server).next().is_none() {
+        let mut dropped = self.tenants.dropped.values().filter(|kept| kept.record.server == server);
+        if dropped.all(|kept| kept.record.is_following() && !kept.is_surplus())
+            && self.databases_of(server).next().is_none()
+        {
             self.drop_server(&self.servers[&server].name.clone())?;
         }
         Ok(())
@@ -72,9 +74,14 @@ impl PartitionMap {
             self.geo_databases(server).map(|database| (self.geo_id(database), database.id)),
         );
         for (id, local) in here.iter().filter(|(id, _)| !manifest.databases.contains_key(*id)) {
-            match manifest.turned_off.contains(id) {
-                true => self.delete_copy(*local, heard.now_ms)?,
-                false => self.set_apart(*local, format!("region {}", heard.region), heard.now_ms)?,
+            let origin = |id: &str| id.rsplit_once('/').map(|(origin, _)| origin.to_owned());
+            if manifest.turned_off.contains(id) {
+                self.delete_copy(*local, heard.now_ms)?;
+            } else if manifest.databases.keys().any(|other| origin(other) == origin(id)) {
+                // The owner has recovered it by force, from a replica that may have had less.
+                self.keep_surplus(&self.database(*local)?.clone(), &heard.region, None, heard.now_ms)?;
+            } else {
+                self.set_apart(*local, format!("region {}", heard.region), heard.now_ms)?;
             }
         }
         // Two may have exchanged their names.
@@ -88,19 +95,32 @@ impl PartitionMap {
                     .insert(ours.id, Database { name: format!("{}${}", theirs.name, ours.id), ..ours });
             }
         }
-        let mut trouble = None;
+        let (mut troubles, mut awaited) = (Vec::new(), BTreeSet::new());
         for (id, theirs) in &manifest.databases {
-            let followed = self.all_or_nothing(|map| {
-                let local = match here.get(id) {
-                    Some(local) => *local,
-                    None => map.add_copy(server, (id, theirs), heard.placements.get(id), heard.now_ms)?,
-                };
-                map.follow_database(local, theirs).map(|()| CommandResult::Done)
-            });
-            trouble = trouble.or(followed.err().map(|error| format!("{}: {error}", theirs.name)));
+            let followed = match (here.get(id), heard.placements.get(id)) {
+                (Some(local), _) => self.follow_database(*local, theirs),
+                (None, _) if !self.databases.called(&theirs.name, Some(server)).is_empty() => {
+                    Err(name_is_taken())
+                }
+                (None, Some(Ok(nodes))) => {
+                    let add = |map: &mut PartitionMap| {
+                        let local = map.add_copy(server, (id, theirs), nodes, heard.now_ms)?;
+                        map.follow_database(local, theirs).map(|()| CommandResult::Done)
+                    };
+                    self.all_or_nothing(add).map(drop)
+                }
+                (None, Some(Err(why))) => Err(CommandError::Unsafe(why.clone())),
+                (None, None) => Err(CommandError::Unsafe("it waits for its place".to_owned())),
+            };
+            if let Err(error) = followed {
+                troubles.push(format!("{}: {error}", theirs.name));
+                awaited.insert(theirs.name.clone());
+            }
         }
         let geo = self.geo_mut(server)?;
-        (geo.digest, geo.trouble) = (digest, trouble);
+        troubles.truncate(NAMED_TROUBLES);
+        (geo.digest, geo.awaited) = (digest, awaited);
+        geo.trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
         Ok(())
     }
 
@@ -126,16 +146,14 @@ impl PartitionMap {
         &mut self,
         server: ServerId,
         (id, theirs): (&str, &DatabaseManifest),
-        placement: Option<&Result<Vec<NodeId>, String>>,
+        placement: &[NodeId],
         now_ms: u64,
     ) -> Result<DatabaseId, CommandError> {
-        let placement = placement.cloned().unwrap_or(Err("it waits for its place".to_owned()));
         let malformed = || CommandError::InvalidName("its id cannot be read".to_owned());
         let (origin, data_loss) = id.rsplit_once('/').ok_or_else(malformed)?;
-        let (server, placement) =
-            (self.servers[&server].name.clone(), placement.map_err(CommandError::Unsafe)?);
+        let server = self.servers[&server].name.clone();
         let CommandResult::Operation { id: creation, database: local } =
-            self.record_database(&server, theirs.name.clone(), &placement, now_ms)?
+            self.record_database(&server, theirs.name.clone(), placement, now_ms)?
         else {
             return Err(malformed());
         };
@@ -156,7 +174,7 @@ impl PartitionMap {
             check_database_name(&theirs.name)?;
         }
         if self.databases.called(&theirs.name, Some(ours.server)).iter().any(|other| other.id != id) {
-            return Err(CommandError::AlreadyExists("a database of that name in this region".to_owned()));
+            return Err(name_is_taken());
         }
         if (&ours.name, ours.options) != (&theirs.name, theirs.options) {
             let (name, version) = (theirs.name.clone(), ours.version + 1);
@@ -171,4 +189,10 @@ impl PartitionMap {
         self.access.passwords.extend(theirs.password.clone().map(|former| (id, former)));
         Ok(())
     }
+}
+
+fn name_is_taken() -> CommandError {
+    CommandError::Unsafe(
+        "the following region has a database of its own by that name; drop it there".to_owned(),
+    )
 }

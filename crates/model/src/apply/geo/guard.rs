@@ -20,7 +20,10 @@ impl PartitionMap {
         let name = self.servers.get(&server).map_or("?", |server| &server.name);
         CommandError::WrongPhase(match self.geo(server) {
             Some(geo) if geo.follows() => {
-                format!("region \"{}\" owns server \"{name}\"; do this there", geo.region)
+                format!(
+                    "region \"{}\" owns server \"{name}\"; do this there, or FORCE FAILOVER here if it is lost",
+                    geo.region
+                )
             }
             Some(geo) if geo.is_ending => format!("the copies of server \"{name}\" are being deleted"),
             geo => {
@@ -83,8 +86,11 @@ impl PartitionMap {
             | Command::Access(AccessCommand::AdoptPassword { database, .. }) => {
                 self.databases.get(database).map(ChangedPart::Database)
             }
-            Command::Tenant(TenantCommand::Undrop { database, .. }) => {
-                self.tenants.dropped.get(database).map(|kept| ChangedPart::Addition(kept.record.server))
+            Command::Tenant(TenantCommand::Undrop { database, name, .. }) => {
+                let kept = self.tenants.dropped.get(database)?;
+                // Under its own name, a copy would be taken for the owner's database.
+                let is_copy = (kept.record.is_following() || kept.is_surplus()) && kept.record.name == *name;
+                Some(if is_copy { ChangedPart::Server } else { ChangedPart::Addition }(kept.record.server))
             }
             Command::Backup(BackupCommand::Restore(restore)) => match &restore.order.replaces {
                 Some(replaced) => self.databases.get(&replaced.database).map(ChangedPart::Database),

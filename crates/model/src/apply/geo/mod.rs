@@ -3,6 +3,7 @@
 mod following;
 mod guard;
 
+use crate::backups::ArchiveLife;
 use crate::regions::news::{ForcedCopy, GeoCommand, HeardNews, ServerNews};
 use crate::regions::ownership::{RegionRole, ServerOwnership};
 use crate::regions::servers::{GeoServer, HANDED_OVER, HandoverEnds, IS_SURPLUS, OWNER_TERM, WHOLE_UNTIL};
@@ -151,6 +152,9 @@ impl PartitionMap {
         now_ms: u64,
     ) -> Changed {
         let geo = self.geo_mut(server)?;
+        if !ownership.follows() {
+            geo.awaited.clear();
+        }
         if geo.ownership.role != ownership.role {
             geo.since_ms = now_ms;
         }
@@ -245,12 +249,18 @@ impl PartitionMap {
         self.reopen(server, coordinator)
     }
 
+    /// Whether the news change who owns the server, or answer a question about that.
+    pub fn is_ownership_news(&self, region: &str, theirs: &ServerNews) -> bool {
+        let known = self.geo_server_keyed(region, &theirs.key);
+        known.is_some_and(|(_, geo)| geo.ownership.hear(&theirs.ownership, |_| true) != geo.ownership)
+    }
+
     /// Whether [`GeoCommand::Hear`] would change anything for this server, without placing a database.
     pub fn is_news(&self, region: &str, theirs: &ServerNews) -> bool {
         let Some((_, geo)) = self.geo_server_keyed(region, &theirs.key) else {
             return theirs.manifest.is_some() && self.server_named(&theirs.name).is_none();
         };
-        geo.ownership.hear(&theirs.ownership, |_| true) != geo.ownership
+        self.is_ownership_news(region, theirs)
             || geo.elsewhere != theirs.uncopied
             || geo.follows() && (theirs.is_ending || theirs.manifest.is_some() && theirs.digest != geo.digest)
     }
@@ -296,7 +306,14 @@ impl PartitionMap {
                 return self.end_following(server, heard.now_ms);
             }
             if let Some(manifest) = &theirs.manifest {
-                self.follow_manifest(server, (manifest, theirs.digest), heard)?;
+                // The owner may be closed, and wait for the answer below.
+                let follow = |map: &mut PartitionMap| {
+                    map.follow_manifest(server, (manifest, theirs.digest), heard)
+                        .map(|()| CommandResult::Done)
+                };
+                if let Err(error) = self.all_or_nothing(follow) {
+                    self.geo_mut(server)?.trouble = Some(error.to_string());
+                }
             }
         }
         let here = Vec::from_iter(
@@ -347,6 +364,8 @@ impl PartitionMap {
                 let is_planned = matches!(mine, RegionRole::Closed(Some(_)))
                     && theirs.was_planned
                     && theirs.ownership.generation == geo.ownership.generation + 1;
+                self.geo_mut(server)?.awaited =
+                    here.iter().map(|(_, database)| database.name.clone()).collect();
                 for (id, database) in here {
                     match database.phase {
                         Phase::HandingOver { .. } if is_planned => self.follow_on(database, geo.since_ms)?,
@@ -406,12 +425,22 @@ impl PartitionMap {
         self.set_database_facts(database.id, [IS_SURPLUS.entry(true), whole].into())?;
         let (name, id) = (self.full_name(database), database.id);
         if database.phase != Phase::Creating {
-            let reason = format!(
-                "it may have commits that {region} lacks; UNDROP DATABASE {name} ID {id} AS … opens it"
-            );
+            let reason =
+                format!("it may have commits that {region} lacks, and is kept as {id}; see SHOW GEO");
             self.record_geo(id, name, reason, now_ms);
         }
-        self.set_apart(id, format!("the failover to region {region}"), now_ms)
+        self.set_apart(id, format!("a failover in region {region}"), now_ms)?;
+        // Its archives are the history of the database that goes on, so a purge of this one must not take them along.
+        let heir = DatabaseId(self.next_id());
+        for former in Vec::from_iter(self.backups.of(id).map(|record| record.id)) {
+            let Some(mut record) = self.backups.archives.remove(&former) else { continue };
+            record.id.database = heir;
+            if let ArchiveLife::Ended { unfinished, .. } = &mut record.life {
+                *unfinished = None;
+            }
+            self.backups.archives.insert(record.id, record);
+        }
+        Ok(())
     }
 }
 

@@ -153,7 +153,9 @@ fn after_a_forced_failover_the_former_owner_keeps_its_database() {
         force(&mut west);
         geo(&mut east, GeoCommand::AfterOutage { now_ms: 0 });
         assert!(east.is_closed(app(&east)));
-        (0..2).for_each(|_| tell(&west, &mut east));
+        tell(&west, &mut east);
+        assert_eq!(east.is_elsewhere(Some("s"), "app"), Some(("other", true)));
+        tell(&west, &mut east);
         let kept = &east.tenants.dropped[&former];
         assert!(kept.is_surplus() && WHOLE_UNTIL.of(Some(&kept.facts)) == Some(7));
         assert!(app(&east).is_following() && app(&east).id != former);
@@ -169,4 +171,30 @@ fn turning_it_off_ends_in_both_regions() {
     tell(&east, &mut west);
     tell(&west, &mut east);
     assert!(west.servers.is_empty() && west.databases.is_empty() && east.regions.servers.is_empty());
+}
+
+#[test]
+fn what_was_kept_outlasts_a_leaving_node_and_the_end_of_the_copies() {
+    let [mut east, mut west] = pair();
+    force(&mut west);
+    tell(&west, &mut east);
+    geo(&mut west, GeoCommand::Set { server: "s".into(), region: None, now_ms: 0 });
+    tell(&west, &mut east);
+    east.databases = Default::default();
+    east.roster.leaving.insert(LEADER);
+    assert!(east.apply(Command::EndRemoval(LEADER)).is_err());
+    assert!(
+        east.tenants.dropped.len() == 1 && east.is_remnant(server(&east)) && !west.is_remnant(server(&west))
+    );
+}
+
+#[test]
+fn a_forced_recovery_at_the_owner_leaves_the_copies_kept() {
+    let [mut east, mut west] = pair();
+    let (former, recovered) =
+        (app(&west).id, Database { epoch: app(&east).epoch.next_data_loss(), ..app(&east).clone() });
+    east.databases.insert(recovered.id, recovered);
+    east.next_id();
+    tell(&east, &mut west);
+    assert!(west.tenants.dropped[&former].is_surplus() && app(&west).id != former);
 }
