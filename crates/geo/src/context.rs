@@ -87,12 +87,14 @@ impl GeoNode {
         quorate_clock::boot_now() < self.parts.agent.region_confirmed_until()
     }
 
-    /// `step` names its failpoints.
-    pub async fn propose(&self, step: &str, command: GeoCommand) -> Result<(), MapError> {
-        failpoint::hit("geo", "before", step);
-        self.link.propose(Command::Geo(command)).await?;
-        failpoint::hit("geo", "after", step);
-        Ok(())
+    /// `step` names its failpoints. It has a task of its own, because its effect may end the caller's.
+    pub async fn propose(&self, step: &'static str, command: GeoCommand) -> Result<(), MapError> {
+        let link = self.link.clone();
+        let proposal = tokio::spawn(async move {
+            failpoint::hit("geo", "before", step);
+            link.propose(Command::Geo(command)).await.inspect(|()| failpoint::hit("geo", "after", step))
+        });
+        proposal.await.unwrap_or(Err(MapError::Stopped))
     }
 
     /// The database with this id among those that are shared with `region`.

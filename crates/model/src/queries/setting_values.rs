@@ -265,6 +265,8 @@ mod tests {
         ]) {
             map.apply(command).unwrap();
         }
+        let region = crate::regions::Region { peer: Some(Default::default()), ..Default::default() };
+        map.regions.all.insert("t".into(), crate::Extensible(region));
         map
     }
 

@@ -140,7 +140,7 @@ fn an_absent_follower_holds_nothing_back_and_catches_up() {
         );
         let printed =
             driver::quorate(regions.cluster(East).nodes()[0].admin, "status", SETTLE_LIMIT).await?.out;
-        ensure!(printed.contains("in two regions") && printed.contains("does not answer"), "{printed}");
+        ensure!(printed.contains("IN TWO REGIONS") && printed.contains("does not answer"), "{printed}");
         let doctor = east.rows_within("CHECK CLUSTER", SETTLE_LIMIT).await?;
         ensure!(format!("{doctor:?}").contains("other region does not answer"), "{doctor:?}");
         let checked = east.rows_within("SWITCHOVER SERVER demo CHECK", SETTLE_LIMIT).await?;
