@@ -112,7 +112,7 @@ fn to_position(catalogue: &Catalogue, lsn: Lsn) -> Result<RestorePlan, PlanRefus
     }
 }
 
-fn position_of(catalogue: &Catalogue, name: &str) -> Result<Lsn, PlanRefusal> {
+pub fn position_of(catalogue: &Catalogue, name: &str) -> Result<Lsn, PlanRefusal> {
     const MOST_NAMED: usize = 10;
     let wanted = PointDigest::of(name.as_bytes());
     let points = catalogue.objects.iter().rev().filter_map(|object| match object.name {

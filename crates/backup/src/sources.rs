@@ -188,8 +188,20 @@ impl Backups {
         target: &RestoreTarget,
     ) -> Result<FoundRestore, SourceError> {
         let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
+        // A named point that lies before an archive's first base backup, with its refusal. An earlier archive may have it too.
+        let mut meant = None;
         for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {
             for (index, found) in self.branches_for(source, Some(target)).await?.into_iter().enumerate() {
+                let point = match target {
+                    RestoreTarget::Name(name) => {
+                        quorate_archive::planner::position_of(&found.catalogue, name).ok()
+                    }
+                    _ => None,
+                };
+                // An older point of the same name is not the one that is meant.
+                if meant.as_ref().is_some_and(|(at, _)| *at != point) {
+                    continue;
+                }
                 let is_after_last_commit = |time: &Moment| found.until().is_some_and(|until| until < *time);
                 let planned = match target {
                     RestoreTarget::Time(time)
@@ -209,17 +221,15 @@ impl Backups {
                 };
                 match planned {
                     Ok(planned) => return Ok(prepare(source, found, planned, target).await?),
-                    // An older point of the same name is not the one that is meant.
-                    Err(known @ (PlanRefusal::AmbiguousName(_) | PlanRefusal::Position { .. }))
-                        if matches!(target, RestoreTarget::Name(_)) =>
-                    {
-                        return Err(known.into());
+                    Err(known @ PlanRefusal::AmbiguousName(_)) => return Err(known.into()),
+                    Err(known @ PlanRefusal::Position { .. }) if point.is_some() => {
+                        meant = meant.or(Some((point, known)))
                     }
                     Err(other) => refusal = nearer(refusal, other),
                 }
             }
         }
-        Err(refusal.into())
+        Err(meant.map_or(refusal, |(_, known)| known).into())
     }
 }
 

@@ -3,9 +3,12 @@
 use anyhow::{Context, ensure};
 use quorate_integration::driver::{self, http_get};
 use quorate_integration::regions::RegionSide::{East, West};
-use quorate_integration::regions::{LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, with_regions};
+use quorate_integration::regions::{
+    LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, whole_until, with_regions,
+};
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, backups, nemesis, wait};
+use std::time::SystemTime;
 
 fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
     Endpoint::new(regions.client_ports(side)[0], "demo", "demo", database)
@@ -175,5 +178,59 @@ fn an_absent_follower_holds_nothing_back_and_catches_up() {
         let count = regions.app(East).session().await?.value("SELECT count(*) FROM t").await?;
         ensure!(count == Some(rows.to_string()), "{count:?} of {rows}");
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn each_region_follows_the_other_and_a_near_store_replaces_the_link() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        let (east, west) = (regions.admin(East).await?, regions.admin(West).await?);
+        let store = regions.cluster(East).demo_dir().join("archive");
+        west.rows(&format!("ALTER CLUSTER SET geo_archive = '{}'", store.display())).await?;
+        west.rows("CREATE SERVER shop ADMIN shop PASSWORD 'shop'").await?;
+        west.run_operation("CREATE DATABASE shop.orders", SETTLE_LIMIT).await?;
+        west.rows_within("ALTER SERVER shop SET geo = 'east'", SETTLE_LIMIT).await?;
+        regions.copy_demo().await?;
+        regions.until_copied(West, "orders").await?;
+        let usage = east.rows("SHOW USAGE").await?;
+        let mut of_demo = usage.iter().filter(|row| has(row, &[("server", "demo")]));
+        ensure!(
+            of_demo.all(|row| has(row, &[("geo_seed_bytes", "0")])),
+            "the seeds took the link: {usage:?}"
+        );
+
+        // The archive that begins with its return has the point too, before its first base backup.
+        west.rows_within("CREATE RESTORE POINT 'first' FOR shop.orders", SETTLE_LIMIT).await?;
+        for (admin, owner) in [(&west, East), (&east, West)] {
+            admin.rows_within("SWITCHOVER SERVER shop", SETTLE_LIMIT).await?;
+            regions.until_copied(owner, "orders").await?;
+        }
+        backups::wait_state(&west, "shop.orders", "ok").await?;
+        west.rows_within(
+            "EXPLAIN RESTORE DATABASE shop.orders TO shop.past AS OF NAME 'first'",
+            SETTLE_LIMIT,
+        )
+        .await?;
+
+        regions.set_cut(true).await?;
+        let before = SystemTime::now();
+        through(regions, East, "app").session().await?.run("CREATE TABLE after_the_cut ()").await?;
+        through(regions, East, "app")
+            .session()
+            .await?
+            .run("INSERT INTO after_the_cut DEFAULT VALUES")
+            .await?;
+        let is_later = |row: &_| has(row, &[("database", "app")]) && whole_until(row) > Some(before);
+        regions.until_geo(West, "the archive has brought it", is_later).await?;
+        regions.lose(East).await?;
+        let forced = west.rows_within("FORCE FAILOVER REGION east ACCEPT DATA LOSS", SETTLE_LIMIT).await?;
+        ensure!(forced.len() == 1, "{forced:?}");
+        through(regions, West, "app").session().await?.run("SELECT FROM after_the_cut").await?;
+        Endpoint::new(regions.client_ports(West)[0], "shop", "shop", "orders")
+            .session()
+            .await?
+            .run("CREATE TABLE t ()")
+            .await
     });
 }

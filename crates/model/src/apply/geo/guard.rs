@@ -43,7 +43,7 @@ impl PartitionMap {
             Some(ChangedPart::Addition(server)) => (server, true),
         };
         match self.geo(server) {
-            Some(geo) if !geo.ownership.may_serve() && !(is_local && geo.follows()) => {
+            Some(geo) if !(geo.ownership.may_serve() || is_local && geo.follows()) => {
                 Err(self.not_owned(server))
             }
             Some(geo) if matches!(command, Command::DropServer { .. }) => {
