@@ -266,8 +266,18 @@ impl AdminClient {
 
     /// The map without the columns that change by themselves, to check that a statement changed nothing.
     pub async fn map(&self) -> anyhow::Result<Vec<AdminRow>> {
-        const MOVING: [&str; 8] =
-            ["sessions", "size_bytes", "flush_lsn", "lag_bytes", "state", "open", "pid", "last_heartbeat_ms"];
+        const MOVING: [&str; 10] = [
+            "sessions",
+            "size_bytes",
+            "flush_lsn",
+            "lag_bytes",
+            "replay_lag_bytes",
+            "replay_lag_ms",
+            "state",
+            "open",
+            "pid",
+            "last_heartbeat_ms",
+        ];
         let mut map = Vec::new();
         for order in ["SHOW NODES", "SHOW DATABASES", "SHOW REPLICAS", "SHOW OPERATIONS"] {
             for mut row in self.rows(order).await? {
