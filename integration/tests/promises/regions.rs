@@ -31,6 +31,20 @@ fn a_server_switches_its_region_and_survives_its_loss() {
     with_regions(ClusterOptions::default(), async |regions| {
         regions.copy_demo().await?;
         check_health_paths(regions, East).await?;
+        wait::until("the series of the alerts", SETTLE_LIMIT, async || {
+            let primary = regions.admin(East).await?.database("demo.app").await?.primary()?.node.clone();
+            let (_, page) = http_get(regions.cluster(East).node(&primary)?.http, "/metrics").await?;
+            let series = [
+                "copies{server=\"demo\",database=\"app\"} 3",
+                "lag_seconds{server=\"demo\",database=\"app\",role=\"owner\"}",
+            ];
+            Ok(if series.iter().all(|one| page.contains(&format!("quorate_geo_{one}"))) {
+                Ok(())
+            } else {
+                Err(page)
+            })
+        })
+        .await?;
         let (idle, mut report) = (
             [regions.app(East).session().await?, regions.app(West).session().await?],
             FaultReport::default(),

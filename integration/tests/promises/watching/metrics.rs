@@ -49,8 +49,13 @@ pub async fn series(cluster: &Cluster) -> anyhow::Result<()> {
     let used = alerts
         .split(|c: char| !c.is_ascii_lowercase() && c != '_')
         .filter(|word| word.starts_with("quorate_"));
-    // The first exists only for a database with limits, and the second only on a secondary's node.
-    let elsewhere = ["quorate_throttle_mode", "quorate_replica_replay_lag_seconds"];
+    // The first exists only for a database with limits, the second only on a secondary's node, and the others with a second region.
+    let elsewhere = [
+        "quorate_throttle_mode",
+        "quorate_replica_replay_lag_seconds",
+        "quorate_geo_lag_seconds",
+        "quorate_geo_copies",
+    ];
     let mut expected =
         Vec::from_iter(used.filter(|name| !elsewhere.contains(name)).map(|name| format!("\n{name}")));
     expected.extend(
