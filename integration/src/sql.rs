@@ -77,7 +77,8 @@ impl Endpoint {
         let (client, mut connection) = self.config().connect(NoTls).await?;
         let notices: Arc<Mutex<Vec<DbError>>> = Arc::default();
         let (end, ended) = watch::channel(None);
-        let received = notices.clone();
+        let payloads: Arc<Mutex<Vec<String>>> = Arc::default();
+        let (received, notified) = (notices.clone(), payloads.clone());
         tokio::spawn(async move {
             let reason = loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {
@@ -87,6 +88,9 @@ impl Endpoint {
                             received.push(notice);
                         }
                     }
+                    Some(Ok(AsyncMessage::Notification(news))) => {
+                        notified.lock().push(news.payload().to_owned())
+                    }
                     Some(Ok(_)) => {}
                     Some(Err(error)) => break DisconnectReason::from(&error),
                     None => break DisconnectReason { code: None, text: "closed".to_owned() },
@@ -94,7 +98,7 @@ impl Endpoint {
             };
             let _ = end.send(Some(reason));
         });
-        Ok(TestSession { client, notices, ended })
+        Ok(TestSession { client, notices, payloads, ended })
     }
 
     /// Connects with a time limit and a readable error.
@@ -124,6 +128,7 @@ impl From<&Error> for DisconnectReason {
 pub struct TestSession {
     pub client: Client,
     notices: Arc<Mutex<Vec<DbError>>>,
+    payloads: Arc<Mutex<Vec<String>>>,
     ended: watch::Receiver<Option<DisconnectReason>>,
 }
 
@@ -154,6 +159,11 @@ impl TestSession {
 
     pub fn notices(&self) -> Vec<DbError> {
         self.notices.lock().clone()
+    }
+
+    /// Of the notifications so far.
+    pub fn payloads(&self) -> Vec<String> {
+        self.payloads.lock().clone()
     }
 
     pub fn take_notices(&self) -> Vec<DbError> {

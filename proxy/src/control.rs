@@ -104,6 +104,15 @@ impl SessionControl {
         self.0.tickets.issue(database, operator)
     }
 
+    /// Returns a user name and a password by which this node's client port admits the server's admin login.
+    pub fn grant_login(&self, server: quorate_model::ServerId) -> Option<(String, String)> {
+        self.0.tickets.grant_login(server)
+    }
+
+    pub fn revoke_login(&self, user: &str) -> bool {
+        self.0.tickets.revoke_login(user)
+    }
+
     /// The first sessions that have entered at this node.
     pub fn list_here(&self) -> Vec<SessionFacts> {
         self.0.sessions.list(&SessionFilter::default()).1

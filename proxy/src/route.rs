@@ -8,6 +8,9 @@ use quorate_model::{
 /// Logins that the daemon keeps for itself.
 pub use quorate_model::map::RESERVED_LOGINS;
 
+/// Tools fall back on it, and dumps visit it. It leads to the database `postgres`.
+pub const TEMPLATE_DATABASE: &str = "template1";
+
 /// In the place of a phase: its region waits for the other one.
 pub const CLOSED: &str = "closed";
 
@@ -80,9 +83,14 @@ pub fn server_of_host<'a>(map: &PartitionMap, host: &'a str) -> Option<&'a str> 
 /// Finds the database: by `user@server`, by `server.database`, by the host name that the client asked for in TLS, or
 /// by the name alone, if it is unique or only one of its servers has the user.
 pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) -> Result<Target, RouteError> {
+    // A role may be named by an e-mail address. No server has a dot in its name.
+    let is_whole_name = |server: &str| {
+        let is_role = || map.tenants.roles.values().any(|roles| roles.named(user).is_some());
+        map.server_named(server).is_none() && (server.contains('.') || is_role())
+    };
     let (user, by_user) = match user.rsplit_once('@') {
-        Some((user, server)) => (user, Some(server)),
-        None => (user, None),
+        Some((name, server)) if !is_whole_name(server) => (name, Some(server)),
+        _ => (user, None),
     };
     // The database name defaults to the user name, including its `@server`.
     let asked_name =
@@ -91,7 +99,8 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         Some((server, name)) => (name, Some(server)),
         None => (asked_name, None),
     };
-    let (user, name) = (truncated(user), truncated(name));
+    let (user, name) =
+        (truncated(user), if name == TEMPLATE_DATABASE { SERVER_DATABASE } else { truncated(name) });
     if RESERVED_LOGINS.contains(&user) {
         return Err(RouteError::Reserved(user.to_owned()));
     }

@@ -1,13 +1,15 @@
 //! Requests between proxies (`Service::Proxy`), and a gate's answers to them.
 
-use crate::config::XACT_STATUS_BARRIER_DEADLINE;
+use crate::config::{CATALOG_WAIT, XACT_STATUS_BARRIER_DEADLINE};
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
 use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
+use crate::sql::{Catalog, writes_nothing};
 use quorate_model::{DatabaseId, Epoch, NodeId};
 use quorate_throttle::Verdict;
 use quorate_transport::{RpcError, decode, encode};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -77,6 +79,23 @@ pub enum ProxyRequest {
     },
     /// [`ProxyRequest::Sessions`] of several databases.
     SessionsOfAll(Vec<DatabaseId>),
+    /// Whether these statements change nothing. Unless `is_past`, the definitions must be those of this moment. Since
+    /// 0.9, like those below.
+    WritesNothing {
+        database: DatabaseId,
+        texts: Vec<Vec<u8>>,
+        is_past: bool,
+    },
+    /// A session that listens has left the primary for a switchover.
+    ListenerLeft {
+        database: DatabaseId,
+        listener: u64,
+    },
+    /// It listens again. `Done` says that it has missed nothing here.
+    ListenerIsBack {
+        database: DatabaseId,
+        listener: u64,
+    },
 }
 
 impl ProxyRequest {
@@ -88,6 +107,7 @@ impl ProxyRequest {
             | Self::XactStatus { database, .. }
             | Self::Admit { database, .. }
             | Self::StillServes { database, .. }
+            | Self::WritesNothing { database, .. }
             | Self::Backends { database } => Some(*database),
             _ => None,
         }
@@ -113,6 +133,8 @@ pub enum ProxyResponse {
     Killed(u64),
     /// With the server's sessions. Since 0.9.
     BudgetFull(u64),
+    /// The answer to a question is no. Since 0.9.
+    No,
 }
 
 impl ProxyResponse {
@@ -137,6 +159,13 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
     if let Some(sessions) = local_sessions(gates, &question) {
         return ProxyResponse::Sessions(sessions);
     }
+    if let ProxyRequest::ListenerLeft { database, listener } = question {
+        gates.find(database).inspect(|gate| gate.await_listener(listener));
+    }
+    if let ProxyRequest::ListenerIsBack { database, listener } = question {
+        let Some(gate) = gates.find(database) else { return ProxyResponse::No };
+        return if gate.listener_is_back(listener).await { ProxyResponse::Done } else { ProxyResponse::No };
+    }
     let Some(database) = question.gate() else { return ProxyResponse::Done };
     let Some(gate) = gates.find(database) else {
         return ProxyResponse::NotOpen("there is no replica of this database here".to_owned());
@@ -149,7 +178,10 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
     // These tell nothing of the data.
     let needs_no_lease = matches!(
         question,
-        ProxyRequest::Admit { .. } | ProxyRequest::StillServes { .. } | ProxyRequest::Backends { .. }
+        ProxyRequest::WritesNothing { .. }
+            | ProxyRequest::Admit { .. }
+            | ProxyRequest::StillServes { .. }
+            | ProxyRequest::Backends { .. }
     );
     match ask(&gate, passing, question).await {
         Ok(reply) if needs_no_lease => reply,
@@ -193,6 +225,21 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
                 && gate.queries.takes_connections(&socket).await
                 && gate.passes(generation);
             serves.then_some(ProxyResponse::Done).ok_or_else(|| "the instance has stopped".to_owned())
+        }
+        ProxyRequest::WritesNothing { texts, is_past, .. } => {
+            gate.catalog.until_read(generation, CATALOG_WAIT).await;
+            let catalog = match gate.catalog.current().1 {
+                Some(current) => current,
+                None if *gate.catalog.begun.borrow() < generation => {
+                    return Err("its catalog is being read".to_owned());
+                }
+                None if is_past => Arc::clone(&gate.catalog.presumed().catalog),
+                None => return Ok(ProxyResponse::No),
+            };
+            // One that could not be read is empty.
+            let reads =
+                *catalog != Catalog::default() && texts.iter().all(|text| writes_nothing(text, &catalog));
+            Ok(if reads { ProxyResponse::Done } else { ProxyResponse::No })
         }
         ProxyRequest::Backends { .. } => {
             gate.queries.backends(generation, &socket).await.map(ProxyResponse::Backends).map_err(silent)

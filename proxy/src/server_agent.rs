@@ -1,7 +1,19 @@
 //! The part of the node that acts for logical servers, as sessions see it.
 
 use crate::route::Target;
-use quorate_model::{ServerId, SqlError};
+use crate::sql::server::RewriteHelpers;
+use quorate_model::tenants::HAS_HELPERS;
+use quorate_model::{DatabaseId, PartitionMap, ServerId, SettingOwner, SqlError};
+
+/// `is_itself`: the session runs as its user, which is no superuser.
+pub fn helpers_of(map: &PartitionMap, id: DatabaseId, user: &str, is_itself: bool) -> Option<RewriteHelpers> {
+    let database = map.databases.get(&id).filter(|_| map.has_flag(id, &HAS_HELPERS))?;
+    Some(RewriteHelpers {
+        is_admin: is_itself && map.servers.get(&database.server)?.admin == user,
+        has_grantors: map.database_major(id) != Some(15),
+        extensions: map.allowed_extensions(SettingOwner::Database(database)),
+    })
+}
 
 /// Messages for the client, as on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

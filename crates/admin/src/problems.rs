@@ -250,7 +250,8 @@ impl ClusterSurvey<'_> {
             self.map.rollbacks(database).into_keys().reduce(|all, name| format!("{all}, {name}"));
         let notes = doing
             .or(rolled_back.map(|name| format!("a change of {name} was rolled back; see SHOW PARAMETERS")))
-            .or(self.own_suspension(database).then(|| SUSPENDED.to_owned()));
+            .or(self.own_suspension(database).then(|| SUSPENDED.to_owned()))
+            .or(database.current.is_single().then(|| quorate_model::configuration::SINGLE_COPY.to_owned()));
         notes.map(|note| complaint(Severity::Note, "open", note))
     }
 

@@ -3,6 +3,7 @@
 use crate::layout::{Layout, NodeState};
 use crate::placement::{NewDatabase, PlacementError, SpecialNeeds};
 use crate::rules::Strictness;
+use quorate_model::configuration::SINGLE_COPY;
 use quorate_model::facts::WANTED_COPIES;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
 use quorate_model::{DatabaseName, Facts, Feature, NodeId, SqlError, needs};
@@ -24,6 +25,9 @@ pub struct Placement {
 
 impl Placement {
     pub fn lack_of_copies(&self) -> Option<SqlError> {
+        if self.nodes.len() == 1 {
+            return Some(SqlError::warning(format!("the database has {SINGLE_COPY}")));
+        }
         let message = "a fault domain is down, so the database has two replicas until that returns";
         WANTED_COPIES.of(Some(&self.facts)).map(|_| SqlError::warning(message))
     }
@@ -38,6 +42,9 @@ impl Layout<'_> {
         objective: &Facts,
         special: &SpecialNeeds,
     ) -> Result<Placement, SqlError> {
+        if self.map.makes_single_copies() {
+            return self.place_copies(1, name, objective, special);
+        }
         self.place_copies(COPIES, name, objective, special).or_else(|refusal| {
             let domains = |nodes: Vec<NodeId>| {
                 let staying = nodes.iter().filter(|node| !self.map.is_leaving(**node));
@@ -68,7 +75,7 @@ impl Layout<'_> {
         // The map has the last word on reservations, and refuses with the numbers.
         let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
         let anywhere = self.place_anywhere(&promised).or_else(|_| self.place_anywhere(&unpromised));
-        let nodes = anywhere.map_err(|error| no_place(name, error))?;
+        let nodes = anywhere.map_err(|error| no_place(name, copies, error))?;
         let is_plain = special.needs.is_empty() && special.template.is_none() && special.restored.is_none();
         if is_plain && self.running().any(|node| map.offered_majors(node).is_none()) {
             return Ok(Placement { nodes, ..Placement::default() });
@@ -138,10 +145,17 @@ impl Layout<'_> {
     }
 }
 
-fn no_place(name: &DatabaseName, PlacementError { found, lacks_disk, why }: PlacementError) -> SqlError {
-    let message = format!(
-        "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
-    );
+fn no_place(
+    name: &DatabaseName,
+    copies: usize,
+    PlacementError { found, lacks_disk, why }: PlacementError,
+) -> SqlError {
+    let message = match copies {
+        1 => format!("there is no place for {name}; {why}"),
+        _ => format!(
+            "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
+        ),
+    };
     match lacks_disk {
         true => SqlError::disk_full(message).hint(DISK_HINT),
         false => SqlError::no_resources(message)

@@ -34,6 +34,7 @@ fn database_of(question: &mut ProxyRequest) -> Option<&mut quorate_model::Databa
         ProxyRequest::Role { database, .. }
         | ProxyRequest::Admit { database, .. }
         | ProxyRequest::CancelBackend { database, .. }
+        | ProxyRequest::WritesNothing { database, .. }
         | ProxyRequest::XactStatus { database, .. }
         | ProxyRequest::StillServes { database, .. } => Some(database),
         _ => None,

@@ -46,6 +46,9 @@ features! {
     Budgets: 0, 9, replayed: false;
     /// Pairing with other clusters.
     Regions: 0, 9, replayed: false;
+    /// The admin login's further rights, databases that list each other, reads and listeners that outlast a primary, and
+    /// databases with one copy.
+    Applications: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

@@ -4,7 +4,10 @@ use crate::errors::from_map;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_fleet::Observations;
-use quorate_model::{Command, CommandResult, Database, DatabaseId, Epoch, PartitionMap, SqlError, tenants};
+use quorate_model::{
+    Command, CommandResult, Database, DatabaseId, Epoch, Feature, PartitionMap, SettingOwner, SqlError,
+    tenants,
+};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gates, SessionControl};
 use quorate_transport::Peers;
@@ -38,6 +41,15 @@ pub struct SyncState {
     pub refusal: Option<(SqlError, Instant)>,
 }
 
+/// What a database gets beside the functions of release 0.8.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Equipment {
+    /// See [`quorate_model::tenants::HAS_HELPERS`].
+    pub has_rights: bool,
+    /// Those that an operator has allowed.
+    pub extensions: Vec<String>,
+}
+
 /// What the map says of a database. A change calls for a sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signature {
@@ -45,6 +57,7 @@ pub struct Signature {
     roles: u64,
     name: String,
     is_listed: bool,
+    pub equipment: Equipment,
 }
 
 impl Signature {
@@ -54,12 +67,16 @@ impl Signature {
             roles: map.tenants.roles.get(&database.server).map_or(0, |roles| roles.version),
             name: database.name.clone(),
             is_listed: server_database(map, database).is_some(),
+            equipment: Equipment {
+                has_rights: map.supports(Feature::Applications),
+                extensions: map.allowed_extensions(SettingOwner::Database(database)),
+            },
         }
     }
 }
 
 /// The database `postgres` of this one's server.
-pub fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&'m Database> {
+fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&'m Database> {
     map.databases.called(tenants::SERVER_DATABASE, Some(beside.server)).into_iter().next()
 }
 

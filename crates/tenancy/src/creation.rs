@@ -12,13 +12,14 @@ pub struct Creation {
     pub owner: Option<String>,
     /// For `ALTER DATABASE`.
     pub later: String,
+    pub refuses_logins: bool,
 }
 
 impl Creation {
     pub fn of(given: BTreeMap<String, String>) -> Result<Creation, SqlError> {
         let (mut creation, mut locale) = (Creation::default(), None);
         for (option, value) in given {
-            let is_true = ["true", "on", "1"].iter().any(|word| value.eq_ignore_ascii_case(word));
+            let is_true = quorate_proxy::sql::server::is_true(&value);
             let unsupported =
                 || SqlError::not_supported(format!("option \"{option}\" cannot be {value:?} here"));
             match option.as_str() {
@@ -35,9 +36,9 @@ impl Creation {
                     creation.later += &format!(" CONNECTION LIMIT {limit}");
                 }
                 "is_template" => creation.later += &format!(" IS_TEMPLATE {is_true}"),
-                "allow_connections" if !is_true => return Err(unsupported()),
+                "allow_connections" => creation.refuses_logins = !is_true,
                 "tablespace" if value != "pg_default" => return Err(unsupported()),
-                "allow_connections" | "tablespace" | "strategy" | "oid" | "collation_version" => {}
+                "tablespace" | "strategy" | "oid" | "collation_version" => {}
                 "encoding"
                     if ["utf8", "utf-8", "unicode", "6"]
                         .iter()

@@ -3,7 +3,7 @@
 use crate::context::{Signature, Tenancy};
 use crate::requests::is_in_service;
 use crate::sync::{SyncReason, sync};
-use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::tenants::IS_NEW;
 use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, ServerId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
             let is_new = map.has_flag(id, &IS_NEW);
             let not_before = (!is_new).then(|| Instant::now() + AFTER_ELECTION);
             let schedule = schedules.entry(id).or_insert(Schedule { not_before, ..Schedule::default() });
-            schedule.is_due |= database.name == SERVER_DATABASE && relisted.contains(&database.server);
+            schedule.is_due |= relisted.contains(&database.server);
             let may_begin = !schedule.is_running && schedule.not_before.is_none_or(|at| at <= Instant::now());
             // Logins wait for the sync of a new database.
             if may_begin

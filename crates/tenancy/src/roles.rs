@@ -14,9 +14,10 @@ use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver};
 use crate::requests::TenancyRequest;
 use changes::Baseline;
-use held::HeldRoles;
+use held::{HeldRole, HeldRoles};
 use quorate_model::backups::RESTORED_FROM;
-use quorate_model::roles::RoleChange;
+use quorate_model::map::RESERVED_LOGINS;
+use quorate_model::roles::{PASSWORD, RoleChange};
 use quorate_model::tenants::IS_NEW;
 use quorate_model::{Command, Database, Event, EventKind, SqlError, TenantCommand};
 use quorate_partition_map::MapError;
@@ -44,6 +45,7 @@ pub async fn follow(
     let mut held = HeldRoles::read(client, admin).await?;
     let stored: Option<Baseline> = held::load(client).await?;
     let mut baseline = stored.clone().unwrap_or_else(|| Baseline::first(&held, mentioned));
+    baseline.note_rights(&held, mentioned);
     if !gate.vouches_for(session).await {
         return Err(SqlError::unavailable("the primary has moved"));
     }
@@ -77,6 +79,12 @@ pub async fn follow(
             changes::MAX_SETTING_BYTES
         ))
     }));
+    let is_news = |role: &&HeldRole| {
+        mentioned.contains(&role.name) || changes.iter().any(|change| change.name == role.name)
+    };
+    outcome.warnings.extend(
+        held.all.iter().filter(|role| !role.is_foreign).filter(is_news).filter_map(obstacle_to_login),
+    );
     let mut unpublished = Vec::<RoleChange>::new();
     if !changes.is_empty() {
         let command = TenantCommand::ChangeRoles { server, changes: changes.clone() };
@@ -121,6 +129,29 @@ pub async fn follow(
     }
     client.batch_execute("COMMIT").await.map_err(from_driver)?;
     Ok(outcome)
+}
+
+/// Why a role that has LOGIN is not let in as it would be by PostgreSQL.
+fn obstacle_to_login(HeldRole { name, fields, .. }: &HeldRole) -> Option<SqlError> {
+    let (why, hint) = match () {
+        () if fields.get("login") != "true" => return None,
+        () if RESERVED_LOGINS.contains(&name.as_str()) => {
+            ("its name is reserved", "It can own objects. Rename it for logins.")
+        }
+        () if fields.get(PASSWORD).starts_with("md5") => (
+            "its password is an MD5 hash",
+            "Set the password again, in plain text or as a SCRAM-SHA-256 hash.",
+        ),
+        () if name.contains(char::is_control) => ("its name has a control character", "Rename it."),
+        () if name.rsplit_once('@').is_some_and(|(_, end)| !end.contains('.')) => {
+            let warning = SqlError::warning(format!(
+                "what follows \"@\" in role \"{name}\" may be taken for a logical server"
+            ));
+            return Some(warning.hint(format!("Log in as \"{name}@SERVER\".")));
+        }
+        () => return None,
+    };
+    Some(SqlError::warning(format!("role \"{name}\" cannot log in, because {why}")).hint(hint))
 }
 
 fn orphaned_role(role: &str) -> SqlError {

@@ -8,7 +8,8 @@ use crate::sync::{SyncReason, connect, sync};
 use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
-use quorate_model::{DatabaseId, NodeId, SqlError};
+use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SqlError};
+use quorate_proxy::helpers_of;
 use quorate_proxy::sql::server::{RewriteContext, rewrite};
 use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::Arc;
@@ -43,7 +44,9 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
     };
     // A node gets no more than its clients could.
     let role = user.as_ref().unwrap_or(&statement);
-    if RESERVED_LOGINS.contains(&role.as_str()) || role.contains('\0') {
+    // That name is reserved only for logins.
+    let is_usual_owner = user.is_none() && role == "postgres";
+    if RESERVED_LOGINS.contains(&role.as_str()) && !is_usual_owner || role.contains('\0') {
         return Err(SqlError::reserved_name(format!("role name \"{role}\" is reserved")));
     }
     let map = tenancy.current_map().await?;
@@ -52,7 +55,7 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
     let name = &database.name;
     let (session, statement) = match &user {
         Some(user) => {
-            let statement = as_sent_there(statement, name, user, map.lends_roles(database, user));
+            let statement = as_sent_there(statement, &map, database, user);
             (connect(tenancy, id, Some(name), Some(user)).await?.1, statement)
         }
         None => {
@@ -69,8 +72,16 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
 }
 
 /// What the proxy would have made of the statement in a session of that database.
-fn as_sent_there(statement: String, database: &str, user: &str, lends_roles: bool) -> String {
-    let context = RewriteContext { database, user, lends_roles, mark: 0, node_without: &|_| None };
+fn as_sent_there(statement: String, map: &PartitionMap, database: &Database, user: &str) -> String {
+    let (lends_roles, helpers) = (map.lends_roles(database, user), helpers_of(map, database.id, user, true));
+    let context = RewriteContext {
+        database: &database.name,
+        user,
+        lends_roles,
+        mark: 0,
+        node_without: &|_| None,
+        helpers,
+    };
     let other = rewrite(statement.as_bytes(), &context).text;
     other.and_then(|text| String::from_utf8(text).ok()).unwrap_or(statement)
 }

@@ -2,7 +2,7 @@
 
 use crate::context::Tenancy;
 use crate::creation::Creation;
-use crate::listing::Description;
+use crate::listing::{self, Description};
 use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
 use postgres_protocol::escape::escape_identifier;
 use quorate_clock::unix_ms;
@@ -44,18 +44,17 @@ fn missing(name: &str) -> SqlError {
 
 impl StatementRun<'_> {
     pub async fn carry_out(&mut self, order: DatabaseStatement) -> Result<(), SqlError> {
-        if !matches!(order, DatabaseStatement::Within(_)) && self.user != self.server.admin {
-            return Err(SqlError::permission_denied(
-                "permission denied to create, drop, rename or give away a database",
-            )
-            .hint("Connect as the admin login of the logical server."));
-        }
+        self.check_permission(&order).await?;
         match order {
             DatabaseStatement::Create { name, options } => {
                 if name == SERVER_DATABASE {
                     return Err(SqlError::duplicate_database(format!("database \"{name}\" already exists")));
                 }
-                self.create(&name, Creation::of(options)?).await?;
+                let mut creation = Creation::of(options)?;
+                // The admin login is the first owner of every database.
+                creation.owner.get_or_insert(self.user.clone());
+                self.user.clone_from(&self.server.admin);
+                self.create(&name, creation).await?;
             }
             DatabaseStatement::Drop { name, if_exists, force } => match self.find(&name).await {
                 Err(error) if if_exists && error == missing(&name) => {
@@ -76,6 +75,27 @@ impl StatementRun<'_> {
                 let (database, role) = (self.find(&name).await?.id, to.unwrap_or(self.user.clone()));
                 self.give_away(database, role).await?;
             }
+            DatabaseStatement::AllowConnections { name, allows, rest } => {
+                let database = self.find(&name).await?.id;
+                if !allows && (Some(database) == self.database || name == SERVER_DATABASE) {
+                    return Err(SqlError::invalid_value(format!(
+                        "cannot disallow connections for database \"{name}\""
+                    ))
+                    .detail("It is the current one, or the one from which others are allowed again."));
+                }
+                // Even without an option, it fails for others than the owner.
+                self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement: rest }).await?;
+                listing::allow_logins(self.tenancy, database, allows).await?;
+                self.follow(database).await;
+            }
+            DatabaseStatement::Signal { name, query } => {
+                let database = self.find(&name).await?.id;
+                self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement: query }).await?;
+                self.warnings.push(SqlError::notice(format!(
+                    "the query has also run in database \"{name}\", whose rows are not shown"
+                )));
+                return Ok(());
+            }
             DatabaseStatement::Within(all) => {
                 let mut found = Vec::new();
                 for (name, statement) in all {
@@ -87,11 +107,58 @@ impl StatementRun<'_> {
                 }
             }
         }
-        // It lists the others.
-        if let Some(listing) = self.tenancy.map().database_named(&self.server.name, SERVER_DATABASE) {
-            self.follow(listing.id).await;
+        // These list the others. The rest follow by themselves.
+        let of_server =
+            self.tenancy.map().database_named(&self.server.name, SERVER_DATABASE).map(|found| found.id);
+        for listing in BTreeSet::from_iter(of_server.into_iter().chain(self.database)) {
+            self.follow(listing).await;
         }
         Ok(())
+    }
+
+    /// A role with CREATEDB may do to its own databases what the admin login may do to all, but give none away.
+    async fn check_permission(&mut self, order: &DatabaseStatement) -> Result<(), SqlError> {
+        let (map, user) = (self.tenancy.map(), self.user.clone());
+        let role = map.tenants.roles.get(&self.server.id).and_then(|roles| roles.named(&user));
+        let creates = role.is_some_and(|(_, fields)| fields.get("createdb") == "true");
+        let owned = match order {
+            _ if user == self.server.admin => return Ok(()),
+            DatabaseStatement::Within(_)
+            | DatabaseStatement::AllowConnections { .. }
+            | DatabaseStatement::Signal { .. } => {
+                return Ok(());
+            }
+            DatabaseStatement::Create { options, .. }
+                if creates && options.get("owner").is_none_or(|owner| *owner == user) =>
+            {
+                let is_private = |name: &&String| {
+                    let template = map
+                        .database_named(&self.server.name, name)
+                        .map(|found| Description::of(&map, found.id));
+                    template
+                        .is_some_and(|described| described.is_none_or(|described| !described.datistemplate))
+                };
+                options.get("template").filter(is_private)
+            }
+            DatabaseStatement::Drop { name, .. } | DatabaseStatement::Rename { name, .. } if creates => {
+                Some(name)
+            }
+            _ => {
+                return Err(SqlError::permission_denied(
+                    "permission denied to create, drop, rename or give away a database",
+                )
+                .hint("That takes CREATEDB, and for another owner the admin login of the logical server."));
+            }
+        };
+        let Some(name) = owned else { return Ok(()) };
+        match self.find(name).await {
+            Err(error) if error == missing(name) => Ok(()),
+            // It changes nothing, and fails for others than the owner.
+            found => {
+                let statement = format!("ALTER DATABASE {}", escape_identifier(name));
+                self.ask(found?.id, TenancyRequest::Run { user, statement }).await
+            }
+        }
     }
 
     /// Waits only briefly for a creation: a drop whose client has given up must not strike much later.
@@ -223,6 +290,9 @@ impl StatementRun<'_> {
                 .await
                 .map_err(without)?;
             self.follow(database).await;
+        }
+        if creation.refuses_logins {
+            listing::allow_logins(self.tenancy, database, false).await.map_err(without)?;
         }
         match creation.owner.filter(|owner| *owner != self.user) {
             Some(role) => self.give_away(database, role).await.map_err(without),

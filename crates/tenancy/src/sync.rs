@@ -1,10 +1,10 @@
 //! One sync of a database whose primary is on this node.
 
-use crate::context::{Signature, Tenancy, server_database};
+use crate::context::{Signature, Tenancy};
 use crate::errors::{Outcome, from_driver, from_json};
 use crate::{helper_functions, listing, passwords, roles};
 use quorate_model::needs::{self, NEEDS};
-use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE};
+use quorate_model::tenants::{HAS_HELPERS, HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE, unlist};
 use quorate_model::{Command, DatabaseId, Facts, PartitionMap, SqlError};
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
@@ -33,8 +33,10 @@ pub async fn connect(
     user: Option<&str>,
 ) -> Result<(Arc<Gate>, GateConnection), SqlError> {
     let gate = tenancy.parts.gates.find(id).ok_or_else(|| SqlError::unavailable("the primary has moved"))?;
-    let session =
-        gate.connect(database, user).await.map_err(|error| SqlError::unavailable(error.to_string()))?;
+    let session = gate.connect(database, user).await.map_err(|error| match error.to_string() {
+        why if why.starts_with("permission denied for database") => SqlError::permission_denied(why),
+        why => SqlError::unavailable(why),
+    })?;
     // The database's own settings are the tenant's.
     session
         .client
@@ -59,6 +61,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         return Err(SqlError::unavailable(format!("database \"{}\" is read-only", database.name)));
     }
     let (gate, session) = connect(tenancy, id, None, None).await?;
+    let signature = Signature::of(&map, database);
     let mut described = listing::describe(&session.client, &database.name).await?;
     if described.is_none() {
         rename(&session, &*tenancy.current_map().await?, id).await?;
@@ -74,9 +77,12 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     }
     let mut facts = Facts::from([IS_NEW.entry(false)]);
     let is_new = map.has_flag(id, &IS_NEW);
-    if is_session || is_new || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
+    let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.equipment == signature.equipment);
+    if is_session || is_new || !is_equipped || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
-        let mut all = BTreeSet::from_iter(helper_functions::install(&inside.client, admin).await?);
+        let mut all = BTreeSet::from_iter(
+            helper_functions::install(&inside.client, admin, &signature.equipment).await?,
+        );
         all.extend(
             [&described.datcollate, &described.datctype]
                 .into_iter()
@@ -84,13 +90,21 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         );
         all.extend((described.datlocprovider == "i").then(|| needs::ICU.to_owned()));
         facts.insert(NEEDS.to_owned(), Vec::from_iter(all).join(","));
+        facts.extend([HAS_HELPERS.entry(signature.equipment.has_rights)]);
     }
-    if database.name == SERVER_DATABASE {
-        outcome
-            .warnings
-            .extend(listing::list(&session.client, &tenancy.map(), database.server, admin).await?);
-    } else if server_database(&map, database).is_some() {
-        facts.insert(listing::LISTED.to_owned(), serde_json::to_string(&described).map_err(from_json)?);
+    let has_siblings = map.databases_of(database.server).nth(1).is_some();
+    // An instance of release 0.8 would take the rows of others for its own database.
+    if database.name == SERVER_DATABASE || signature.equipment.has_rights {
+        outcome.warnings.extend(listing::list(tenancy, &session.client, database, admin).await?);
+    }
+    if has_siblings {
+        facts.insert(listing::LISTED.to_owned(), described.as_fact().map_err(from_json)?);
+    }
+    if has_siblings && (facts.contains_key(NEEDS) || listing::SIZE.of(map.database_facts.get(&id)).is_none())
+    {
+        facts.extend(
+            listing::size(&session.client, &database.name).await?.map(|bytes| listing::SIZE.entry(bytes)),
+        );
     }
     if session.was_cut_short() || !gate.vouches_for(&session).await {
         return Err(SqlError::unavailable("the primary has moved"));
@@ -108,7 +122,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     if has_read_inside {
         state.inside_at = Some(Instant::now());
     }
-    state.seen = Some((Signature::of(&map, database), Instant::now()));
+    state.seen = Some((signature, Instant::now()));
     if !has_password {
         return Err(SqlError::unavailable("the admin login's password cannot be read or set"));
     }
@@ -127,5 +141,7 @@ async fn rename(session: &GateConnection, map: &PartitionMap, id: DatabaseId) ->
         AND NOT EXISTS (SELECT FROM pg_database WHERE datname = $1) \
         RETURNING (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE datid = d.oid)";
     let Some(database) = map.databases.get(&id) else { return Ok(()) };
+    let name = postgres_protocol::escape::escape_literal(&database.name);
+    session.client.batch_execute(&unlist(&format!("datname = {name}"))).await.map_err(from_driver)?;
     session.client.execute(RENAME, &[&database.name]).await.map(drop).map_err(from_driver)
 }

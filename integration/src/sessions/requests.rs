@@ -337,7 +337,7 @@ pub fn refused(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> Gene
         random,
         hand,
         mark,
-        &["SET synchronous_commit = off", "SELECT set_config('synchronous_commit', 'off', false)"],
+        &["SET synchronous_commit = off", "SELECT set_config('synchronous_commit', lower('OFF'), false)"],
     );
     GeneratedRequest { refusable: true, ..phrase }
 }

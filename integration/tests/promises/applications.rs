@@ -3,6 +3,7 @@
 mod databases;
 mod dropped;
 mod extensions;
+pub mod rights;
 pub mod roles;
 
 use anyhow::{Context, ensure};
@@ -22,6 +23,10 @@ fn a_server_has_databases_roles_and_extensions_and_takes_a_drop_back() {
         roles::reach_every_database(cluster).await.context("roles")?;
         roles::as_scripts_write_it(cluster).await.context("scripts")?;
         roles::give_nothing_away(&app.session().await?).await?;
+        rights::are_given_and_confined(cluster).await.context("rights")?;
+        program(&app, "vacuumdb --all --analyze").await?;
+        let dump = program(&app, "pg_dumpall --schema-only").await?;
+        ensure!(dump.contains("CREATE DATABASE other") && !dump.contains("ROLE quorate"), "{dump}");
         databases::no_batch_is_cut_in_two(&app).await?;
         extensions::only_the_offered_are_created(&other).await.context("extensions")?;
 

@@ -68,6 +68,7 @@ fn smoke(major: u32) {
         end(cluster, ledger).await?;
         crate::walls::tenants::role_is_confined(&cluster.nodes()[0].app()).await?;
         crate::applications::roles::reach_every_database(cluster).await?;
+        crate::applications::rights::are_given_and_confined(cluster).await?;
         crate::throttle::quota::holds(&admin, &cluster.nodes()[0].app()).await.context("over a quota")
     });
 }

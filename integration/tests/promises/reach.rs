@@ -177,8 +177,9 @@ async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
     ensure!(superuser.connect().await.is_err(), "the superuser was let in");
     // Clients cannot weaken commits.
     let session = port.session().await?;
-    expect_sqlstate(session.value("SET synchronous_commit = off").await, "0A000", "SET synchronous_commit")?;
-    ensure!(session.value("SELECT 8").await?.as_deref() == Some("8"), "the session did not survive");
+    session.run("SET synchronous_commit = off").await?;
+    ensure!(session.notices().iter().any(|told| told.message().contains("synchronous_commit")));
+    ensure!(session.value("SHOW synchronous_commit").await?.as_deref() == Some("on"));
     Ok(())
 }
 

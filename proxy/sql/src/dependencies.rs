@@ -136,6 +136,9 @@ impl Definitions {
         // 1 is SELECT.
         let writes =
             tree.match_indices(":commandType ").any(|(at, kind)| !tree[at + kind.len()..].starts_with("1 "));
+        if writes {
+            self.add_effects(of, when, Effects::WRITES);
+        }
         self.references(tree, |all, used| {
             all.add_dependency((of, when), (used, AccessKind::Any));
             if writes && matches!(used, CatalogObject::Relation(_)) {
@@ -163,7 +166,8 @@ impl Definitions {
         let relation = CatalogObject::Relation(relation);
         self.references(tree, |all, used| {
             all.add_dependency((relation, AccessKind::Inserts), (used, AccessKind::Any));
-            let does = all.objects.get(&used).map(|index| all.analyses[3 * index].effects);
+            let does =
+                all.objects.get(&used).map(|index| all.analyses[3 * index].effects.without(Effects::WRITES));
             if does != Some(Effects::SEQUENCE) {
                 all.add_dependency((relation, AccessKind::Updates), (used, AccessKind::Any));
             }

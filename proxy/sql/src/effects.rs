@@ -35,6 +35,9 @@ impl Effects {
     /// Any effect is possible.
     pub const UNKNOWN: Effects = Effects((1 << 13) - 1);
 
+    /// A function may change data. That is no session state, so only [`crate::writes_nothing`] sees it.
+    pub(crate) const WRITES: Effects = Effects(1 << 13);
+
     pub const fn bits(self) -> u32 {
         self.0
     }
@@ -90,6 +93,10 @@ impl TextAnalysis {
                 }
             }
         }
+    }
+
+    pub(super) fn of_session(self) -> TextAnalysis {
+        TextAnalysis { effects: self.effects.without(Effects::WRITES), ..self }
     }
 
     /// Adds all effects and names of `other`.

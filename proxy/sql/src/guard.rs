@@ -7,6 +7,7 @@
 mod prefilter;
 mod quorum;
 mod tokens;
+pub(crate) use quorum::keeping_quorum;
 pub use tokens::may_begin_statement;
 pub(crate) use tokens::{GuardToken, GuardTokens};
 
@@ -14,8 +15,19 @@ use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::sync::LazyLock;
 
 /// A pattern's index is its bit in [`TextFlags`].
-const PATTERNS: [&str; 7] =
-    ["synchronous_commit", "commit", "rollback", "abort", "prepare", "end", "set_config"];
+const PATTERNS: [&str; 11] = [
+    "synchronous_commit",
+    "commit",
+    "rollback",
+    "abort",
+    "prepare",
+    "end",
+    "set_config",
+    "pg_database",
+    "_backend",
+    "^pg_",
+    "authorization",
+];
 /// Overlap between the parts of a streamed text: the longest pattern minus one.
 const OVERLAP_BYTES: usize = 17;
 
@@ -42,12 +54,14 @@ impl TextFlags {
     const PREPARE: TextFlags = TextFlags(1 << 4);
     const END: TextFlags = TextFlags(1 << 5);
     pub const SET_CONFIG: TextFlags = TextFlags(1 << 6);
+    /// Any of the patterns for which a text may be [rewritten](crate::server::rewrite), however it begins.
+    pub const CONCERNS_SERVER: TextFlags = TextFlags(1 | 0b1111 << 7);
     /// Derived: the text may commit a transaction.
-    pub const MAY_COMMIT: TextFlags = TextFlags(1 << 8);
+    pub const MAY_COMMIT: TextFlags = TextFlags(1 << 16);
     /// Derived: text follows a semicolon. Harmless by itself.
-    pub const SEVERAL: TextFlags = TextFlags(1 << 7);
+    pub const SEVERAL: TextFlags = TextFlags(1 << 17);
     /// Derived: see [`TextFlags::leaves_block`].
-    const LEAVES_BLOCK: TextFlags = TextFlags(1 << 9);
+    const LEAVES_BLOCK: TextFlags = TextFlags(1 << 18);
 
     pub fn has(self, mark: TextFlags) -> bool {
         self.0 & mark.0 != 0
@@ -144,7 +158,7 @@ pub fn refuses_values<'a>(names: &[&[u8]], others: impl IntoIterator<Item = &'a 
 }
 
 /// Whether a startup parameter weakens `synchronous_commit`, directly or in `options`.
-pub fn refuses_parameter(name: &str, value: &str) -> bool {
+pub fn weakens_by_parameter(name: &str, value: &str) -> bool {
     const NAME: &str = "synchronous_commit";
     if name.eq_ignore_ascii_case(NAME) {
         return !quorum::is_safe(value.as_bytes());
@@ -156,6 +170,9 @@ pub fn refuses_parameter(name: &str, value: &str) -> bool {
     };
     name.eq_ignore_ascii_case("options") && options.split(NAME).skip(1).any(weak)
 }
+
+// Its name in release 0.8.
+pub use weakens_by_parameter as refuses_parameter;
 
 /// Whether startup parameters hide warnings from the client, and with them that of a cancelled commit.
 pub fn hides_warnings(parameters: &[(String, String)]) -> bool {

@@ -53,6 +53,15 @@ const OF_EXTENSIONS: &str = "
     triggered_change_notification unaccent_init unaccent_lexize uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4
     xslt_process";
 
+/// How the names begin of those above that change data, or something else outside the session.
+const WRITERS: &str = "brin_ gin_clean lo_creat lo_export lo_from lo_import lo_manage lo_put lo_truncate lo_unlink lowrite \
+    pg_cancel pg_create pg_drop pg_logical pg_notify pg_promote pg_stat_reset pg_stat_statements_reset pg_switch pg_terminate";
+
+fn writes(name: &[u8]) -> Effects {
+    let is_writer = WRITERS.split_ascii_whitespace().any(|begin| name.starts_with(begin.as_bytes()));
+    if is_writer { Effects::WRITES } else { Effects::NONE }
+}
+
 fn is_among(name: &[u8], list: &str) -> bool {
     list.split_ascii_whitespace().any(|known| known.as_bytes() == name)
 }
@@ -62,14 +71,14 @@ pub(super) fn built_in(name: &[u8]) -> Effects {
     match words::find(name, words::hash(name)) {
         WordClass::Function(effects) => effects,
         WordClass::SetConfig => Effects::ANY_SETTING,
-        _ if is_among(name, BUILT_IN) => Effects::NONE,
+        _ if is_among(name, BUILT_IN) => writes(name),
         _ => Effects::UNKNOWN,
     }
 }
 
 /// Whether a built-in function that is volatile or listed in `words` has effects on the session.
 pub fn has_session_effects(name: &str) -> bool {
-    !built_in(name.as_bytes()).is_none()
+    !built_in(name.as_bytes()).without(Effects::WRITES).is_none()
 }
 
 /// The effects of a volatile C function.
@@ -78,7 +87,7 @@ pub(super) fn of_extension(name: &[u8]) -> Effects {
         b"autoinc" => Effects::SEQUENCE,
         // From pg_trgm.
         b"set_limit" => Effects::ANY_SETTING,
-        _ if is_among(name, OF_EXTENSIONS) => Effects::NONE,
+        _ if is_among(name, OF_EXTENSIONS) => writes(name),
         _ => Effects::UNKNOWN,
     }
 }

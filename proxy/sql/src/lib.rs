@@ -14,6 +14,7 @@ mod harmless;
 mod lexer;
 pub mod named;
 mod parser;
+mod reads;
 pub mod server;
 mod settings;
 mod statement;
@@ -26,6 +27,7 @@ pub use dependencies::{AccessKind, CatalogObject, Definitions, FunctionSource};
 pub use effects::{Effects, TextAnalysis, add_name};
 pub use harmless::has_session_effects;
 pub use named::find_prepare;
+pub use reads::{is_plain_read, writes_nothing};
 pub use text::{StreamingAnalyser, analyse, analyse_standard};
 pub use variables::{ANY_VARIABLE, mentioned, uses_any_variable};
 

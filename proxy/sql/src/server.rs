@@ -3,15 +3,22 @@
 //! Such a statement is replaced by a `DO` block, so that PostgreSQL still decides when it runs: after `Bind`, in its
 //! turn, and not in a failed transaction. The block ends with a notice by which the relay learns that it has run.
 
+mod catalog_queries;
 mod order;
 mod pieces;
 mod rewrite;
+mod rights;
+mod terms;
+mod values;
 
-pub use order::{DatabaseStatement, StatementSyntaxError};
+pub use order::{DatabaseStatement, StatementSyntaxError, is_true};
 pub use rewrite::{
-    BY_ITSELF, EXTENSION_FUNCTION, NOTICE_PREFIX, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext,
-    ServerRewrite, is_rewritten_drop, may_concern_server, rewrite,
+    BY_ITSELF, EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext, ServerRewrite,
+    TRUSTED_EXTENSIONS, is_rewritten_drop, keep_quorum, may_concern_server, rewrite,
 };
+
+pub use terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
+pub use values::{identifier, literal, setting_value};
 
 // Their names in release 0.8.
 pub use {DatabaseStatement as DatabaseOrder, StatementSyntaxError as OrderSyntaxError};

@@ -60,6 +60,13 @@ pub(super) struct StatementState {
     pub kind: WordClass,
 }
 
+impl StatementState {
+    pub fn may_write(&self) -> bool {
+        use WordClass::*;
+        self.inserts || self.updates || matches!(self.command, Create | Alter | Drop | Define | Notify)
+    }
+}
+
 impl Default for StatementState {
     fn default() -> Self {
         StatementState {

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 /// Analyses one or more statements. Without a catalog, any name or operator may have any effect.
 pub fn analyse(text: &[u8], catalog: Option<&Catalog>) -> TextAnalysis {
-    analyse_as(text, catalog, ParseMode::default()).reading
+    analyse_as(text, catalog, ParseMode::default()).reading.of_session()
 }
 
 /// Like [`analyse`], when `standard_conforming_strings` is known to be on.
 pub fn analyse_standard(text: &[u8], catalog: Option<&Catalog>) -> TextAnalysis {
-    parse(text, catalog, ParseMode::default()).reading
+    parse(text, catalog, ParseMode::default()).reading.of_session()
 }
 
 /// Parses with `standard_conforming_strings` on, and again with it off if that makes a difference.
@@ -60,6 +60,6 @@ impl StreamingAnalyser {
         if usual.ambiguous {
             usual.merge(other);
         }
-        usual.reading
+        usual.reading.of_session()
     }
 }

@@ -18,6 +18,7 @@ pub(super) enum WordClass {
     Explain,
     /// Commands that cannot change session state.
     Harmless,
+    Notify,
     /// COMMIT and ROLLBACK, of a prepared transaction too.
     End,
     Prepared,
@@ -109,7 +110,7 @@ const WORDS: &[(&str, WordClass)] = &[
     ("show", Harmless),
     ("fetch", Harmless),
     ("move", Harmless),
-    ("notify", Harmless),
+    ("notify", Notify),
     ("lock", Harmless),
     ("checkpoint", Harmless),
     ("commit", End),

@@ -78,9 +78,14 @@ impl BackendConnection {
 /// Added to every startup packet, where they override role and database settings and become the RESET value.
 const OWN_PARAMETERS: [(&str, &str); 1] = [("synchronous_commit", "on")];
 
+/// Among the parameters of a session that moves, these are for the gate: its pid at the login, and that it is announced
+/// as a listener.
+pub const LOGIN_PID: &str = "quorate.login_pid";
+pub const LISTENS: &str = "quorate.listens";
+
 /// Connects to the PostgreSQL whose socket is in `directory` and sends the startup message.
 pub async fn connect(
-    pass: SessionPermit,
+    mut pass: SessionPermit,
     directory: PathBuf,
     user: &str,
     name: &str,
@@ -90,7 +95,11 @@ pub async fn connect(
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     let own = OWN_PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let parameters = [parameters, &own].concat();
+    let told = |wanted: &str| parameters.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value);
+    pass.login_pid = told(LOGIN_PID).and_then(|pid| pid.parse().ok());
+    let listens = told(LISTENS).is_some();
+    let mut parameters = [parameters, &own].concat();
+    parameters.retain(|(name, _)| name != LOGIN_PID && name != LISTENS);
     let path = directory.join(".s.PGSQL.5432");
     let connecting = async {
         let (mut stream, postmaster) = pass.gate().postmaster.connect(&path).await?;
@@ -100,5 +109,8 @@ pub async fn connect(
     let (stream, postmaster) = timeout(ATTACH_DEADLINE, connecting).await??;
     // Overlaps with the start of the backend.
     pass.gate().catalog.until_read(pass.generation(), CATALOG_WAIT).await;
+    if !listens {
+        pass.gate().until_listeners_are_back().await;
+    }
     Ok(BackendConnection::local(stream, pass, postmaster, directory))
 }

@@ -10,10 +10,14 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
-/// User-defined functions; 16384 is `FirstNormalObjectId`.
+/// User-defined functions; 16384 is `FirstNormalObjectId`. Of the daemon's, only one can change the session. The others
+/// in PL/pgSQL count as a plain write, which their dynamic SQL would not show.
 const FUNCTIONS: &str = "SELECT p.oid, p.proname::text, l.lanname::text, p.provolatile = 'v', \
-        CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN p.prosrc END, p.prosqlbody::text, p.proargdefaults::text \
-    FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid >= 16384";
+        CASE WHEN is_daemons THEN 'BEGIN DELETE FROM pg_authid; END' WHEN l.lanname IN ('sql', 'plpgsql') THEN p.prosrc END, \
+        p.prosqlbody::text, p.proargdefaults::text \
+    FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang, \
+        LATERAL (SELECT p.pronamespace = 'information_schema'::regnamespace AND p.proname <> 'quorate_extension') d (is_daemons) \
+    WHERE p.oid >= 16384 AND (NOT is_daemons OR l.lanname = 'plpgsql')";
 
 /// The `to_xml` functions are stable, but run a query or read a relation given as an argument.
 const BUILT_IN: &str = "SELECT oid, proname::text FROM pg_proc \

@@ -14,6 +14,8 @@ mod cancel;
 mod catalog;
 mod census;
 mod definitions;
+mod listeners;
+mod moved_pids;
 mod own_sessions;
 mod password;
 mod permit;
@@ -26,6 +28,7 @@ mod shared_checks;
 pub use activity::{BackendActivity, BackendInterruption, CpuTreatment, InstanceActivity, throttled};
 pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
+pub use listeners::ListenerStep;
 pub use permit::SessionPermit;
 pub use queries::GateConnection;
 pub use quorum_checks::{Commits, QuorumChecks, Reads};
@@ -71,6 +74,10 @@ struct Inner {
     next_session: u64,
     /// Sessions that left between transactions since draining began.
     released: u32,
+    /// Those that stay only for their notifications, each with whether it has asked for the last.
+    parked: HashMap<u64, bool>,
+    /// The listeners that have left a former primary and go first, each with when it is given up.
+    awaited: HashMap<u64, Instant>,
     /// Why the generation before this one ended.
     ended: (StreamEnd, String),
 }
@@ -142,6 +149,7 @@ pub struct Gate {
     /// The tenant's backends. The governor removes those that have ended.
     backends: Mutex<std::collections::BTreeSet<u32>>,
     pub backend_added: Notify,
+    moved_pids: Mutex<moved_pids::MovedPids>,
     backend_starts: quorate_throttle::RateBudget,
     census: tokio::sync::Mutex<census::Census>,
     /// Of all its server's databases, if this gate counts for the server.
@@ -183,6 +191,8 @@ impl Gate {
                 sessions: HashMap::new(),
                 next_session: 0,
                 released: 0,
+                parked: HashMap::new(),
+                awaited: HashMap::new(),
                 ended: (StreamEnd::Lost, "the gate was closed".to_owned()),
             }),
             changes: watch::Sender::new(0),
@@ -195,6 +205,7 @@ impl Gate {
             cpu_treatment: Mutex::new(CpuTreatment::Nicer(0)),
             backends: Mutex::default(),
             backend_added: Notify::new(),
+            moved_pids: Mutex::default(),
             backend_starts: quorate_throttle::RateBudget::new(1_000),
             census: tokio::sync::Mutex::default(),
             server_census: tokio::sync::Mutex::default(),
@@ -283,12 +294,14 @@ impl Gate {
             }
             inner.state = State::Draining;
             inner.released = 0;
+            inner.parked.clear();
             self.notify_sessions(inner);
         }
         self.until_empty(&mut changes, drain).await;
         let parked = {
             let mut inner = self.inner.lock();
-            let parked = DrainResult { kept: inner.released, cut: inner.sessions.len() as u32 };
+            let (all, listeners) = (inner.sessions.len() as u32, inner.parked.len() as u32);
+            let parked = DrainResult { kept: inner.released + listeners, cut: all - listeners };
             if inner.state != State::Draining {
                 // A concurrent state change takes precedence.
                 return parked;
@@ -461,6 +474,9 @@ impl Gate {
         let mut inner = self.inner.lock();
         inner.sessions.remove(&session);
         inner.released += u32::from(released);
+        if !inner.parked.is_empty() && inner.parked.remove(&session).is_none() {
+            inner.wake_if_only_listeners();
+        }
         drop(inner);
         // Waiters subscribe before they read `inner`, so none is missed. Usually there is none, and a pooled
         // session leaves after every transaction.

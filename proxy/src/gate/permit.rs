@@ -2,7 +2,7 @@
 
 use super::quorum_checks::{CheckKind, Reads};
 use super::shared_checks::CheckedUpTo;
-use super::{Gate, GateView};
+use super::{Gate, GateView, ListenerStep};
 use crate::session_handle::SessionHandle;
 use quorate_model::Epoch;
 use std::path::Path;
@@ -24,6 +24,8 @@ pub struct SessionPermit {
     confirmed: CheckedUpTo,
     evidenced: CheckedUpTo,
     released: bool,
+    /// Of a session that has had another backend before.
+    pub(crate) login_pid: Option<i32>,
 }
 
 impl SessionPermit {
@@ -44,6 +46,7 @@ impl SessionPermit {
             confirmed: CheckedUpTo::default(),
             evidenced: CheckedUpTo::default(),
             released: false,
+            login_pid: None,
         }
     }
 
@@ -158,6 +161,18 @@ impl SessionPermit {
         self.gate.view(self.generation)
     }
 
+    /// Its backend has started.
+    pub(crate) fn note_backend(&self, pid: i32) {
+        self.gate.limit_backend(pid);
+        if let Some(at_login) = self.login_pid {
+            self.gate.note_moved_pid(at_login, Some(pid));
+        }
+    }
+
+    pub(crate) fn next_listener_step(&self) -> ListenerStep {
+        self.gate.next_listener_step(self.session)
+    }
+
     /// Leaves between transactions.
     pub fn release(mut self) {
         self.released = true;
@@ -176,6 +191,9 @@ impl Drop for SessionPermit {
         }
         for kind in [CheckKind::Confirmation, CheckKind::Evidence] {
             self.gate.rounds(kind).leave(self.session);
+        }
+        if let Some(at_login) = self.login_pid {
+            self.gate.note_moved_pid(at_login, None);
         }
         self.gate.left(self.session, self.released);
     }

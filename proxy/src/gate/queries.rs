@@ -139,11 +139,14 @@ pub(super) async fn connect_as(
     database: &str,
 ) -> Result<GateConnection, GateQueryError> {
     let mut config = tokio_postgres::Config::new();
-    config.user(user).dbname(database).application_name("quorate gate").options(
+    // A tenant's event triggers must not run as the superuser, nor its monitors read the daemon's statements.
+    let own =
+        if user == "quorate" { "-c session_replication_role=replica -c track_activities=off" } else { "" };
+    config.user(user).dbname(database).application_name("quorate gate").options(format!(
         "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
-             -c default_transaction_read_only=off -c local_preload_libraries= -c idle_session_timeout=0 \
-             -c idle_in_transaction_session_timeout=0",
-    );
+         -c default_transaction_read_only=off -c local_preload_libraries= -c idle_session_timeout=0 \
+         -c idle_in_transaction_session_timeout=0 {own}"
+    ));
     let heard = Arc::<HeardNotices>::default();
     let (path, failed) =
         (socket.join(".s.PGSQL.5432"), |error: std::io::Error| GateQueryError(error.to_string()));
@@ -382,7 +385,8 @@ impl GateQueries {
         const OF_ROLES: &str = "SELECT concat_ws(' in ', 'role ' || quote_ident(r.rolname), \
             'database ' || quote_ident(d.datname)), s FROM pg_db_role_setting x \
             CROSS JOIN LATERAL unnest(x.setconfig) s \
-            LEFT JOIN pg_roles r ON r.oid = x.setrole LEFT JOIN pg_database d ON d.oid = x.setdatabase";
+            LEFT JOIN pg_roles r ON r.oid = x.setrole LEFT JOIN pg_database d ON d.oid = x.setdatabase \
+            WHERE x.setdatabase = 0 OR d.datname = current_database()";
         const OF_FUNCTIONS: &str = "SELECT 'function ' || p.oid::regprocedure::text, s \
             FROM pg_proc p CROSS JOIN LATERAL unnest(p.proconfig) s";
         const MAY_UPDATE: &str = "SELECT has_table_privilege('public', 'pg_settings', 'UPDATE')";

@@ -67,6 +67,8 @@ pub struct MessageBuffer {
     wanted: usize,
     /// Stream offset of the first unprocessed byte.
     position: u64,
+    /// Bytes that were ever forwarded or inserted.
+    output: u64,
     /// Stream offset of the first hidden byte.
     shown: u64,
 }
@@ -81,6 +83,7 @@ impl Default for MessageBuffer {
             left: 0,
             wanted: 0,
             position: 0,
+            output: 0,
             shown: u64::MAX,
         }
     }
@@ -112,6 +115,11 @@ impl MessageBuffer {
     /// Stream offset up to which input is processed.
     pub fn processed(&self) -> u64 {
         self.position
+    }
+
+    /// Grows with all that the receiver gets.
+    pub fn output(&self) -> u64 {
+        self.output
     }
 
     /// How much of the stream has been received.
@@ -198,6 +206,7 @@ impl MessageBuffer {
     pub fn pass(&mut self, bytes: usize) {
         self.processed += bytes;
         self.position += bytes as u64;
+        self.output += bytes as u64;
         self.left = self.left.saturating_sub(bytes);
         self.wanted = 0;
         debug_assert!(self.processed <= self.filled);
@@ -227,6 +236,7 @@ impl MessageBuffer {
         self.data[self.processed..self.processed + bytes.len()].copy_from_slice(bytes);
         self.processed += bytes.len();
         self.filled += bytes.len();
+        self.output += bytes.len() as u64;
     }
 
     /// Prepends `bytes` to the unprocessed input.
@@ -234,6 +244,7 @@ impl MessageBuffer {
         debug_assert_eq!(self.left, 0);
         self.insert(bytes);
         self.processed -= bytes.len();
+        self.output -= bytes.len() as u64;
     }
 
     /// Also forgets the rest of a large message.

@@ -10,6 +10,8 @@ use crate::codec::gate_message::EffectsReport;
 pub struct EntryReports {
     /// The entry node understands reports.
     pub enabled: bool,
+    /// The backend may have run LISTEN.
+    pub may_listen: bool,
     /// Sent before the next ReadyForQuery.
     pub pending: EffectsReport,
     /// Some if the entry node accepts a state report on draining.

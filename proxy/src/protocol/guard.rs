@@ -1,4 +1,4 @@
-//! Refuses statements that explicitly disable the quorum wait. Runs on the entry node.
+//! Refuses statements that disable the quorum wait by a value that could not be replaced. Runs on the entry node.
 //!
 //! A refused message is replaced by a syntax error, so the server fails the transaction and replies in the
 //! right order. The proxy then substitutes its own error.
@@ -119,7 +119,7 @@ pub fn refused_message(tag: u8, body: &[u8]) -> Vec<u8> {
 pub fn refusal(severity: &'static str) -> SqlError {
     let mut reply = SqlError::not_supported( "synchronous_commit cannot be changed here")
         .detail("Every commit is acknowledged only when a second copy has it; a statement that could turn this off is refused.")
-        .hint("Leave synchronous_commit as it is. SHOW synchronous_commit is allowed.");
+        .hint("Leave it as it is. A plain SET synchronous_commit = off is accepted, and has no effect.");
     reply.severity = severity;
     reply
 }

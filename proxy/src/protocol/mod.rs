@@ -13,6 +13,7 @@ pub mod failed_block;
 pub mod guard;
 pub mod params;
 pub mod prepared;
+pub mod reads;
 pub mod replay;
 pub mod requests;
 pub mod restore;

@@ -1,5 +1,5 @@
-//! A copy of the request in flight to a remote gate. It is sent again if provably none of it reached
-//! PostgreSQL.
+//! A copy of the requests in flight. They are sent again if provably none of them reached PostgreSQL, or if they only
+//! read.
 
 use crate::codec::header::peek;
 use crate::pipe::buffer::MAX_WHOLE_BYTES;
@@ -17,6 +17,8 @@ pub struct Replay {
     start: u64,
     /// A deferred BEGIN precedes `bytes`.
     opens_block: bool,
+    /// How much the client had been sent when the request began.
+    pub output_before: u64,
 }
 
 impl Replay {
@@ -44,6 +46,15 @@ impl Replay {
     /// The proxy inserted `bytes` before the request.
     pub fn comes_behind(&mut self, bytes: usize) {
         self.start += bytes as u64;
+    }
+
+    /// `None` if a part is missing.
+    pub fn messages(&self) -> Option<&[u8]> {
+        self.whole.then_some(&self.bytes)
+    }
+
+    pub fn is_behind_begin(&self) -> bool {
+        self.opens_block
     }
 
     /// Part of the request is too large to keep.

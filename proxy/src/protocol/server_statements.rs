@@ -4,7 +4,7 @@ use crate::codec::gate_message::GATE_MESSAGE_TAG;
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::codec::reply::{amended, command_complete, field, fields, ready_for_query};
 use crate::server_agent::ServerAnswer;
-use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, ServerRewrite};
+use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, RewriteNotice, ServerRewrite};
 use quorate_model::SqlError;
 use std::collections::BTreeSet;
 
@@ -41,7 +41,9 @@ pub struct ServerReplies {
     has_failed: bool,
     /// Stays set, because a prepared block runs again without being examined.
     has_blocks: bool,
-    /// Roles or extensions may have changed.
+    /// A statement about the session's own database is on its way.
+    changes_database: bool,
+    /// Roles, extensions or the database may have changed.
     is_unspread: bool,
     mentioned: BTreeSet<String>,
 }
@@ -53,6 +55,7 @@ impl ServerReplies {
 
     pub fn on_rewrite(&mut self, found: &ServerRewrite) {
         self.has_blocks |= found.has_block;
+        self.changes_database |= found.changes_database;
         let room = MAX_MENTIONED.saturating_sub(self.mentioned.len());
         self.mentioned.extend(found.mentioned.iter().take(room).cloned());
     }
@@ -93,7 +96,9 @@ impl ServerReplies {
     /// `is_last`: its transaction has ended.
     fn on_complete(&mut self, message: &[u8], is_last: bool) -> ServerReply {
         let own = || String::from_utf8_lossy(&message[HEADER_BYTES..]).trim_end_matches('\0').to_owned();
-        let (tag, order) = self.announced.clone().unwrap_or_else(|| (own(), None));
+        let (tag, order) = self.announced.clone().unwrap_or_default();
+        // A query that gives an order keeps its tag.
+        let tag = if tag.is_empty() { own() } else { tag };
         if self.answer.is_none() {
             if let Some(order) = order {
                 return ServerReply::Wait(ServerTask::Order(order));
@@ -101,7 +106,9 @@ impl ServerReplies {
             self.is_unspread |= tag.ends_with(" ROLE")
                 || tag.ends_with(" EXTENSION")
                 || tag == "DO" && self.has_blocks
-                || tag == "COMMENT" && !self.mentioned.is_empty();
+                || tag == "COMMENT" && !self.mentioned.is_empty()
+                || ["ALTER DATABASE", "COMMENT", "GRANT", "REVOKE"].contains(&&*tag)
+                    && std::mem::take(&mut self.changes_database);
             if self.is_unspread && is_last {
                 return self.spread();
             }
@@ -121,7 +128,9 @@ impl ServerReplies {
     }
 
     fn on_error(&mut self, body: &[u8]) -> ServerReply {
-        if let Some((tag, Some(_))) = self.announced.take()
+        let announced = self.announced.take();
+        let was_announced = announced.is_some();
+        if let Some((tag, Some(_))) = announced
             && field(body, b'C') == Some(b"2D000")
         {
             let error = SqlError::in_transaction(format!("{tag} cannot run inside a transaction block"));
@@ -130,12 +139,23 @@ impl ServerReplies {
         // The client has sent none of the code that the context would show, with its password.
         let context = field(body, b'W').unwrap_or_default();
         let is_in_function = context.windows(b"schema.quorate_".len()).any(|part| part == b"schema.quorate_");
-        let is_in_block = field(body, b't') == Some(NOTICE_PREFIX.as_bytes());
+        let is_in_block = was_announced || field(body, b't') == Some(NOTICE_PREFIX.as_bytes());
         if !is_in_function && !is_in_block {
             return ServerReply::Same;
         }
         let kept = Vec::from_iter(fields(body).filter(|(of, _)| !b"WqpPt".contains(of)));
         ServerReply::Other(amended(b"\0", &kept))
+    }
+}
+
+pub fn notice_of(notice: RewriteNotice) -> SqlError {
+    match notice {
+        RewriteNotice::CommitsStaySynchronous => SqlError::notice("synchronous_commit stays on")
+            .detail("Every commit waits until a second copy has it, so the weaker value was replaced."),
+        RewriteNotice::OnlyThisDatabase => {
+            SqlError::warning("pg_stat_activity has only the sessions of this database")
+                .hint("To signal those of another, name it: WHERE datname = 'other'.")
+        }
     }
 }
 

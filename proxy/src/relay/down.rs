@@ -40,7 +40,11 @@ impl Relay {
             if sending {
                 step = Step::Moved;
             }
-            if self.draining && self.may_leave() && self.from_server.stop.is_none() {
+            if self.draining
+                && self.may_leave()
+                && self.from_server.stop.is_none()
+                && self.has_last_notifications()
+            {
                 return Step::Event(RelayEvent::Drained);
             }
             if self.from_server.stop.is_none() && self.may_release() {

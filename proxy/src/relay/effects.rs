@@ -7,8 +7,8 @@ use crate::protocol::entry_reports::EntryReports;
 use crate::protocol::executed::{Execution, LargeText, MessagePosition};
 use crate::protocol::requests::RequestTracker;
 use crate::protocol::state_query::NAME as STATE_QUERY;
-use crate::sql::TextAnalysis;
 use crate::sql::guard::{StreamedText, TextFlags};
+use crate::sql::{Effects, TextAnalysis};
 
 /// Readers of a statement that is too large to buffer.
 #[derive(Debug, Default)]
@@ -86,7 +86,10 @@ fn answers_until(tracker: &RequestTracker) -> usize {
 #[inline]
 fn record(done: &Execution<'_>, role: RelaySide, tracker: &mut RequestTracker, reports: &mut EntryReports) {
     match role {
-        RelaySide::Gate { .. } => reports.on_executed(done),
+        RelaySide::Gate { .. } => {
+            reports.may_listen |= done.unread || done.reading.effects.has(Effects::LISTEN);
+            reports.on_executed(done);
+        }
         RelaySide::Entry if done.unread => tracker.state_mut().executed_unread(done.reading),
         RelaySide::Entry => tracker.state_mut().executed(done.reading),
     }

@@ -17,6 +17,7 @@ mod descriptions;
 mod down;
 mod effects;
 mod failed_block;
+mod listeners;
 mod log_rate;
 mod params;
 mod pooling;
@@ -52,6 +53,7 @@ use crate::traffic::TrafficMeter;
 use effects::LargeTextReaders;
 use pooling::PoolingState;
 use quorate_model::{DatabaseId, NodeId};
+pub use replay::LostReads;
 use session_state::StateQuerySchedule;
 use sockets::{ClientSocketState, ReadSide};
 use std::future::poll_fn;
@@ -66,6 +68,8 @@ pub enum RelayEvent {
     Signal,
     /// The client disconnected or sent Terminate.
     ClientClosed,
+    /// The client has sent Terminate and left, and its requests may be reads that nobody waits for.
+    Unattended,
     /// The client violated the protocol.
     ClientMalformed(&'static str),
     /// The server's stream broke or was abandoned.
@@ -299,6 +303,9 @@ impl Relay {
                         PollResult::Nothing if self.is_left_by_client(cx) => {
                             return Poll::Ready(RelayEvent::ClientClosed);
                         }
+                        PollResult::Nothing if self.server.is_some() && self.is_unattended(cx) => {
+                            return Poll::Ready(RelayEvent::Unattended);
+                        }
                         PollResult::Nothing => return Poll::Pending,
                         PollResult::Ready => {
                             // Yield, so that the runtime polls all sockets of this thread.
@@ -336,7 +343,7 @@ impl Relay {
         if let RelaySide::Gate { node, database } = self.role {
             self.handle.set_backend(Some(BackendId { node, database, pid, secret }));
             if let Some(pass) = self.server.as_ref().and_then(|server| server.permit.as_ref()) {
-                pass.gate().limit_backend(pid);
+                pass.note_backend(pid);
             }
         }
     }

@@ -3,10 +3,10 @@
 use super::{Relay, RelayEvent, RelaySide};
 use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
 use crate::codec::reply::message;
-use crate::protocol::server_statements::{ServerReplies, ServerReply};
+use crate::protocol::server_statements::{ServerReplies, ServerReply, notice_of};
 use crate::server_agent::ServerAnswer;
-use crate::sql::guard;
-use crate::sql::server::{ServerRewrite, may_concern_server};
+use crate::sql::guard::{self, TextFlags};
+use crate::sql::server::{RewriteNotice, ServerRewrite, may_concern_server};
 
 /// What precedes the text in a Query or Parse, the text, and what follows its terminator.
 #[inline]
@@ -24,11 +24,12 @@ fn parts(tag: u8, body: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 impl Relay {
     /// Whether the session must examine the next message first.
     #[inline]
-    pub(super) fn stops_for_examination(&mut self, header: Header) -> bool {
+    pub(super) fn stops_for_examination(&mut self, header: Header, marks: TextFlags) -> bool {
         let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
         let stops = self.role == RelaySide::Entry
-            && parts(header.tag, body)
-                .is_some_and(|(_, text, _)| may_concern_server(text, header.tag == b'P'))
+            && parts(header.tag, body).is_some_and(|(_, text, _)| {
+                marks.has(TextFlags::CONCERNS_SERVER) || may_concern_server(text, header.tag == b'P')
+            })
             && self
                 .server_statements
                 .as_ref()
@@ -46,13 +47,17 @@ impl Relay {
         let next = self.up.unprocessed();
         let header =
             peek(next).ok().flatten().filter(|header| self.up.at_boundary() && header.total <= next.len());
-        // The guard must see what it refuses.
+
         if let Some(header) = header
             && let Some((before, text, after)) = parts(header.tag, &next[HEADER_BYTES..header.total])
-            && !guard::refuses(text)
+            && let found = rewrite(text, state.mark)
+            // The guard must see what it refuses.
+            && (!guard::refuses(text) || found.notices.contains(&RewriteNotice::CommitsStaySynchronous))
         {
-            let found = rewrite(text, state.mark);
             state.on_rewrite(&found);
+            if self.down.at_boundary() {
+                found.notices.iter().for_each(|notice| self.down.insert(&notice_of(*notice).bytes()));
+            }
             if let Some(text) = found.text {
                 let mut other = Vec::new();
                 message(&mut other, header.tag, |out| out.extend([before, &text, b"\0", after].concat()));

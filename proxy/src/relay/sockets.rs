@@ -21,6 +21,10 @@ pub(super) struct ClientSocketState {
     pub(super) ended: bool,
     /// The client sent Terminate. Earlier requests run even if it no longer reads.
     pub(super) terminated: bool,
+    /// A write has failed after Terminate.
+    pub(super) has_failed: bool,
+    /// The requests before its Terminate are not, or no longer, looked at for reads to drop.
+    pub(super) runs_to_end: bool,
     /// When to check whether a client is gone that the relay does not read from.
     pub(super) next_probe: Option<vanished::ProbeTimer>,
 }
@@ -114,7 +118,10 @@ impl Relay {
                     self.down.advance(n);
                     self.client_state.unflushed = self.client.buffers();
                 }
-                Poll::Ready(_) if self.client_state.terminated => self.down.discard_unsent(),
+                Poll::Ready(_) if self.client_state.terminated => {
+                    self.client_state.has_failed = true;
+                    self.down.discard_unsent();
+                }
                 Poll::Ready(_) => return Poll::Ready(false),
                 Poll::Pending => return Poll::Pending,
             }

@@ -159,8 +159,9 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
+                    let marks = self.read_text(header);
                     if self.waits_for_statement(header)
-                        || self.stops_for_examination(header)
+                        || self.stops_for_examination(header, marks)
                         || !self.admits(header, true)
                     {
                         return;
@@ -173,7 +174,7 @@ impl Relay {
                     }
                     self.send_prelude(header.tag);
                     self.open_block_for(header.tag);
-                    if !self.process_client_message(header) {
+                    if !self.process_client_message(header, marks) {
                         return;
                     }
                 }
@@ -181,9 +182,19 @@ impl Relay {
         }
     }
 
+    #[inline]
+    fn read_text(&self, header: Header) -> TextFlags {
+        let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
+        match header.tag {
+            b'Q' => guard::read(body),
+            b'P' => guard::read(c_string(body).map_or(body, |(_, text)| text)),
+            _ => TextFlags::default(),
+        }
+    }
+
     /// Returns false to stop processing.
     #[inline]
-    fn process_client_message(&mut self, header: Header) -> bool {
+    fn process_client_message(&mut self, header: Header, marks: TextFlags) -> bool {
         if self.role == RelaySide::Entry
             && header.tag == b'P'
             && self.up.unprocessed()[HEADER_BYTES..].starts_with(RESERVED_NAMES)
@@ -196,11 +207,6 @@ impl Relay {
         }
         let asked = self.outcomes && self.send_xid_query(header);
         let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
-        let marks = match header.tag {
-            b'Q' => guard::read(body),
-            b'P' => guard::read(c_string(body).map_or(body, |(_, text)| text)),
-            _ => TextFlags::default(),
-        };
         // A gate relies on the entry node's guard.
         let refused = self.role == RelaySide::Entry
             && self.guard.refuses(header.tag, body, marks, self.tracker.prepared());

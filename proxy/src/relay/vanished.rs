@@ -2,8 +2,8 @@
 //! in full buffers.
 //!
 //! A half-close and a killed process look the same. The relay therefore repeats a ParameterStatus, which a
-//! closed socket answers with a reset. A client that sent Terminate is not probed: its earlier requests run
-//! to the end.
+//! closed socket answers with a reset. A client that sent Terminate is probed only if its requests
+//! look like reads: others run to the end.
 
 use super::{Relay, RelaySide};
 use crate::backend::abandoned::AbandonedBackend;
@@ -39,9 +39,37 @@ impl Relay {
     /// Returns true if the client is gone. Polled while a request is pending and the client is not read from.
     #[cold]
     pub(super) fn poll_vanished(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.client_state.terminated || self.up.unprocessed().ends_with(&TERMINATE) {
+        !self.has_sent_terminate() && self.poll_probe(cx)
+    }
+
+    fn has_sent_terminate(&self) -> bool {
+        self.client_state.terminated || self.up.unprocessed().ends_with(&TERMINATE)
+    }
+
+    /// True once, when a client is gone that has sent Terminate behind what may be reads.
+    #[inline]
+    pub fn is_unattended(&mut self, cx: &mut Context<'_>) -> bool {
+        if !self.client_state.ended
+            || self.client_state.runs_to_end
+            || self.role != RelaySide::Entry
+            || !self.has_sent_terminate()
+        {
             return false;
         }
+        if self.client_state.next_probe.is_none() && self.pending_reads().is_none() {
+            self.client_state.runs_to_end = true;
+            return false;
+        }
+        self.client_state.runs_to_end = self.client_state.has_failed || self.poll_probe(cx);
+        self.client_state.runs_to_end
+    }
+
+    /// Has [`Relay::abandon`] cancel the requests in spite of Terminate.
+    pub fn give_up_requests(&mut self) {
+        self.client_state.terminated = false;
+    }
+
+    fn poll_probe(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
             let new = || ProbeTimer { at: Box::pin(sleep(FIRST_PAUSE)), pause: FIRST_PAUSE };
             let look = self.client_state.next_probe.get_or_insert_with(new);
@@ -53,7 +81,8 @@ impl Relay {
             look.at.as_mut().reset(next);
             // No probe before EOF: the unread input may end with Terminate, or belong to a COPY, during which
             // a driver need not expect a ParameterStatus.
-            if self.client.is_reset() || self.client_state.ended && !self.send_probe(cx) {
+            let has_eof = self.client_state.ended && !(self.has_sent_terminate() && self.client.is_silent());
+            if self.client.is_reset() || has_eof && !self.send_probe(cx) {
                 return true;
             }
         }
@@ -70,7 +99,7 @@ impl Relay {
             parameter_status(&mut known, name, value);
         }
         self.down.insert(&known);
-        self.poll_flush_client(cx) != Poll::Ready(false)
+        self.poll_flush_client(cx) != Poll::Ready(false) && !self.client_state.has_failed
     }
 
     /// Whether the server works for a client that is gone.

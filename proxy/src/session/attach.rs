@@ -97,7 +97,7 @@ impl ProxyContext {
         }
         self.note_backend(slot, target, primary, answer.pid, answer.secret);
         if let Some(pass) = &server.permit {
-            pass.gate().limit_backend(answer.pid);
+            pass.note_backend(answer.pid);
         }
         server.reports = answer.reports;
         let entered = server.permit.as_ref().map(SessionPermit::epoch).or(answer.entered);

@@ -3,19 +3,19 @@
 
 use super::context::ProxyContext;
 use super::primary_watcher::PrimaryWatcher;
-use super::tickets::{SUPERUSER, SuperuserTicket};
+use super::tickets::{LoginGrant, SUPERUSER, SuperuserTicket};
 use crate::certificate::needs_password;
 use crate::codec::startup::Startup;
 use crate::config::{LOOKUPS_AT_ONCE, MAX_WAITING_LOGINS};
 use crate::door::{Claim, LoginFailure, Visitor};
 use crate::gate::queries::RoleRecord;
-use crate::protocol::guard::refusal;
+
 use crate::relay::Relay;
-use crate::route::{RouteError, Target, route, server_of_host};
+use crate::route::{RouteError, TEMPLATE_DATABASE, Target, route, server_of_host};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::scram::ScramVerifier;
 use quorate_model::roles::PASSWORD;
-use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
 use quorate_model::{DatabaseId, PartitionMap, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::sync::{Arc, Weak};
@@ -44,6 +44,9 @@ pub async fn authenticate(
     visitor: &mut Visitor,
     startup: &Startup,
 ) -> Result<Authenticated, LoginFailure> {
+    if let Some(grant) = shared.tickets.find_login(&startup.user).filter(|_| !startup.replication) {
+        return Box::pin(log_in_by_grant(shared, relay, visitor, startup, grant)).await;
+    }
     let proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
     Box::pin(wait_for_copy(shared, visitor, startup)).await;
     let (target, ticket) = admissible(shared, visitor, startup)?;
@@ -89,7 +92,36 @@ pub async fn authenticate(
     }
     let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
     let record = record.ok_or_else(missing)?;
-    check_role(&record, &target)?;
+    check_role(shared, &record, &target)?;
+    Ok(Authenticated { target, defaults: record.settings, operator: None })
+}
+
+/// An operator comes in as a server's admin login, without its password.
+async fn log_in_by_grant(
+    shared: &ProxyContext,
+    relay: &mut Relay,
+    visitor: &mut Visitor,
+    startup: &Startup,
+    LoginGrant { server, verifier, .. }: LoginGrant,
+) -> Result<Authenticated, LoginFailure> {
+    let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(server));
+    visitor.check_tls(rule)?;
+    let claim = Claim { server: Some(server), role: &startup.user, verifier, rule };
+    shared.door.check_password(&mut relay.client, visitor, claim).await?;
+    let find = || {
+        let map = shared.map.borrow();
+        let user = map.servers.get(&server).map(|of| format!("{}@{}", of.admin, of.name));
+        let user =
+            user.ok_or_else(|| RouteError::Unknown { asked: startup.database.clone(), server: None })?;
+        route(&map, &user, &startup.database, None)
+    };
+    if let (Err(RouteError::NotYetMade { .. }), Some(agent)) = (find(), shared.server_agent.get()) {
+        agent.make_server_database(server).await?;
+    }
+    let target = find().map_err(|error| error.reply())?;
+    let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
+    let record = role(shared, &target).await?.ok_or_else(missing)?;
+    check_role(shared, &record, &target)?;
     Ok(Authenticated { target, defaults: record.settings, operator: None })
 }
 
@@ -101,7 +133,8 @@ async fn make_server_database(
     startup: &Startup,
 ) -> Result<Option<ServerId>, LoginFailure> {
     let map = shared.map.borrow().clone();
-    let is_asked = startup.database.contains(SERVER_DATABASE) && !startup.replication;
+    let is_asked = [SERVER_DATABASE, TEMPLATE_DATABASE].iter().any(|name| startup.database.contains(name))
+        && !startup.replication;
     let agent = shared.server_agent.get().filter(|_| is_asked);
     let Some(agent) = agent else { return Ok(None) };
     let host = visitor.channel.host.as_deref().and_then(|host| server_of_host(&map, host));
@@ -154,7 +187,13 @@ fn due_verifier(shared: &ProxyContext, target: &Target) -> Option<String> {
 }
 
 /// PostgreSQL's login errors for this role.
-fn check_role(record: &RoleRecord, target: &Target) -> Result<(), SqlError> {
+fn check_role(shared: &ProxyContext, record: &RoleRecord, target: &Target) -> Result<(), SqlError> {
+    if shared.map.borrow().has_flag(target.database, &REFUSES_LOGINS) {
+        let message = format!("database \"{}\" is not currently accepting connections", target.name);
+        return Err(SqlError::wrong_state(message)
+            .fatal()
+            .hint("ALTER DATABASE … ALLOW_CONNECTIONS true opens it."));
+    }
     if !record.may_log_in {
         let message = format!("role \"{}\" is not permitted to log in", target.user);
         return Err(SqlError::login_refused(message).fatal().hint("ALTER ROLE … LOGIN permits it."));
@@ -180,9 +219,6 @@ fn admissible(
             .fatal()
             .detail("Copies of a database are made and fed by the cluster itself.")
             .hint("Connect without the replication parameter."));
-    }
-    if startup.parameters.iter().any(|(n, v)| crate::sql::guard::refuses_parameter(n, v)) {
-        return Err(refusal("FATAL"));
     }
     let map = shared.map.borrow();
     let server = visitor.channel.host.as_deref().and_then(|host| server_of_host(&map, host));

@@ -13,7 +13,7 @@ use quorate_model::SqlError;
 use std::fmt::Display;
 use tokio::time::Instant;
 
-/// Replies lost with their primary, by `outcome`: committed, aborted, unknown.
+/// Replies lost with their primary, by `outcome`: committed, aborted, repeated, unknown.
 pub const LOST_ANSWERS: &str = "quorate_lost_answers_total";
 
 enum Resolution {

@@ -15,16 +15,20 @@ use crate::gate::throttled;
 use crate::pipe::stream::Stream;
 use crate::pool::PoolReply;
 use crate::protocol::restore::settings;
+use crate::protocol::server_statements::notice_of;
 use crate::protocol::settings::{SessionSettings, of_startup};
 use crate::protocol::statement_names::StatementNames;
 use crate::relay::{Relay, RelaySide};
-use crate::route::{Target, locate_primary};
+use crate::route::{TEMPLATE_DATABASE, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session_facts::SessionFacts;
 use crate::session_handle::SessionHandle;
+use crate::sql::guard::weakens_by_parameter;
+use crate::sql::server::RewriteNotice;
 use quorate_clock::{boot_now, unix_ms};
 use quorate_model::SqlError;
 use quorate_model::map::MAX_NAME;
+use quorate_model::tenants::SERVER_DATABASE;
 use quorate_throttle::Verdict;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -185,6 +189,15 @@ async fn log_in(
         out.extend_from_slice(&attached.answer.notices);
         (attached.answer.pid, attached.primary, Some(attached))
     };
+    if startup.parameters.iter().any(|(name, value)| weakens_by_parameter(name, value)) {
+        notice_of(RewriteNotice::CommitsStaySynchronous).write(&mut out);
+    }
+    if startup.database.ends_with(TEMPLATE_DATABASE) && target.name == SERVER_DATABASE {
+        let notice = SqlError::notice(format!(
+            "\"{TEMPLATE_DATABASE}\" stands for the database \"{SERVER_DATABASE}\" here"
+        ));
+        notice.detail("New databases get no copy of what is created in it.").write(&mut out);
+    }
     for (name, value) in relay.params.current.iter() {
         parameter_status(&mut out, name, value);
     }

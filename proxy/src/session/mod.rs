@@ -9,9 +9,11 @@ mod attach;
 mod authentication;
 pub mod commit_outcome;
 pub mod context;
+mod listeners;
 pub mod login;
 mod pooling;
 mod primary_watcher;
+mod reads;
 mod registry;
 pub mod remote;
 mod restore;
@@ -19,8 +21,8 @@ mod server_statements;
 mod termination;
 pub mod tickets;
 
-use crate::backend::BackendConnection;
 use crate::backend::abandoned::AbandonedBackend;
+use crate::backend::{BackendConnection, LISTENS, LOGIN_PID};
 use crate::cancel::CancelKey;
 use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::header::HEADER_BYTES;
@@ -40,7 +42,7 @@ use context::ProxyContext;
 use pooling::PoolMember;
 use primary_watcher::ClientError;
 use quorate_clock::boot_now;
-use quorate_model::SqlError;
+use quorate_model::{Feature, SqlError};
 use quorate_throttle::Permit;
 use registry::Registration;
 use restore::{RestoreError, restore};
@@ -73,8 +75,12 @@ pub struct ClientSession {
     final_report_deadline: Option<Instant>,
     /// The backend that the session had when it sent a fatal error.
     abandoned: Option<Box<AbandonedBackend>>,
+    /// Some from the loss of a backend that listened until the next one does.
+    listening: Option<listeners::ListenerMove>,
+    /// The number of the last request that was a repetition.
+    repeated: Option<u64>,
     // Released when the session ends.
-    _key: CancelKey,
+    key: CancelKey,
     _entry: Registration,
     _permit: (Permit, LocalSession),
 }
@@ -114,7 +120,9 @@ impl ClientSession {
             member,
             final_report_deadline: None,
             abandoned: None,
-            _key: key,
+            listening: None,
+            repeated: None,
+            key,
             _entry: entry,
             _permit: permit,
         }
@@ -164,6 +172,7 @@ impl ClientSession {
                 ) => Flow::Continue,
                 // After a half-close the client still reads the remaining output.
                 RelayEvent::ClientClosed => Flow::End,
+                RelayEvent::Unattended => Box::pin(self.drop_unattended_reads()).await,
                 RelayEvent::ClientMalformed(why) => {
                     Box::pin(self.fatal(SqlError::protocol_violation(why).fatal())).await;
                     Flow::End
@@ -213,10 +222,12 @@ impl ClientSession {
         }
     }
 
-    /// A reconnect spares a backend whose state cannot be restored. A draining gate does not.
+    /// A reconnect spares a backend whose state cannot be restored, or that listens. A draining gate does not.
     fn keeps_server(&self) -> bool {
         let pass = self.relay.server.as_ref().and_then(|server| server.permit.as_ref());
-        pass.is_none_or(|pass| pass.gate_view() == GateView::Open) && self.relay.tracker.describe().is_some()
+        let listens = self.listens() && !self.shared.is_paused(&self.target);
+        pass.is_none_or(|pass| pass.gate_view() == GateView::Open)
+            && (listens || self.relay.tracker.describe().is_some())
     }
 
     async fn barrier(&mut self) -> Flow {
@@ -262,8 +273,14 @@ impl ClientSession {
             LossEffect::Unknown(kept) if released => kept.map_or(LossEffect::Aborted, LossEffect::State),
             loss => loss,
         };
+        let reads = self.relay.lost_reads().filter(|_| {
+            let is_by_limit = limit_behind(&self.relay.backend_exit.withheld).is_some();
+            matches!(loss, LossEffect::Aborted | LossEffect::Unknown(None)) && !is_by_limit
+        });
         let pass = self.relay.detach().and_then(|server| server.permit);
-        if let Some(member) = &mut self.member {
+        // Other sessions wait for an announced listener, so it must not wait for their places.
+        let keeps_place = self.note_lost_listener(end);
+        if let Some(member) = self.member.as_mut().filter(|_| !keeps_place) {
             member.place = None;
         }
         if released && let Some(pass) = pass {
@@ -276,6 +293,11 @@ impl ClientSession {
         tracing::debug!(database = %self.target.database, why, ?loss, "a session lost its server");
         if self.is_superuser() || end == StreamEnd::Over && self.was_terminated(why).await {
             self.relay.handle.kill();
+        }
+        if let Some(reads) = reads.filter(|_| !self.relay.handle.is_killed())
+            && let Some(next) = self.repeat_reads(reads, why).await
+        {
+            return next;
         }
         match loss {
             LossEffect::Keep | LossEffect::Synced(_) | LossEffect::Opened(_) | LossEffect::Aborted
@@ -315,6 +337,12 @@ impl ClientSession {
             // Boxed, because pooled sessions pass here for many of their transactions.
             None => Box::pin(self.attach()).await,
         };
+        if self.listening.is_some()
+            && self.relay.server.is_some()
+            && matches!(Box::pin(self.listens_again()).await, Flow::End)
+        {
+            return Flow::End;
+        }
         let has_request = self.relay.server.is_some() && !self.relay.has_no_request();
         if let Some(meter) = self.relay.meter.as_mut().filter(|_| has_request) {
             meter.on_wait(began, boot_now());
@@ -324,17 +352,30 @@ impl ClientSession {
         next
     }
 
+    fn has_applications_feature(&self) -> bool {
+        self.shared.map.borrow().supports(Feature::Applications)
+    }
+
+    /// With what the gate must know of a session that has had another backend.
+    fn parameters_for_move(&self) -> Vec<(String, String)> {
+        let has_pid = self.member.is_none() && self.has_applications_feature();
+        let pid = has_pid.then(|| (LOGIN_PID.to_owned(), self.key.pid.to_string()));
+        let listens = self.is_announced().then(|| (LISTENS.to_owned(), String::new()));
+        self.parameters.iter().cloned().chain(pid).chain(listens).collect()
+    }
+
     /// Gets a server for the request that waits.
     async fn attach(&mut self) -> Flow {
         let until = Instant::now() + self.shared.config.hold;
         let slot = Arc::clone(&self.relay.handle);
         let _waits = slot.waiting();
+        let parameters = self.parameters_for_move();
         let prepared = self.relay.tracker.prepared();
         let mut all = steps(self.relay.tracker.state(), prepared.statements(), prepared.style());
         all.extend((self.relay.tracker.status() == b'E').then(failing));
         let attaching = async {
             loop {
-                let mut attached = self.shared.attach(&slot, &self.target, &self.parameters, until).await?;
+                let mut attached = self.shared.attach(&slot, &self.target, &parameters, until).await?;
                 match restore(&mut attached.server.stream, &mut attached.answer, &all).await {
                     Ok(failed) => return Ok((attached, failed)),
                     Err(RestoreError::Refused { what, why }) => {
@@ -453,7 +494,7 @@ impl ClientSession {
         if self.target.user == tickets::SUPERUSER {
             tracing::warn!(database = %self.target.database, session = self._entry.id, "a superuser session ends");
         }
-        let ClientSession { shared, relay, member, _key, _entry, _permit, .. } = *self;
+        let ClientSession { shared, relay, member, key, _entry, _permit, .. } = *self;
         let (client, slot) = (relay.client, relay.handle);
         let server = async move {
             if let Some(abandoned) = abandoned {
@@ -462,7 +503,7 @@ impl ClientSession {
                     () = shared.stop.cancelled() => {}
                 }
             }
-            drop((member, _key, _entry, _permit));
+            drop((member, key, _entry, _permit));
         };
         tokio::join!(crate::door::end(client, &[]), server);
     }

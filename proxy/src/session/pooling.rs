@@ -93,6 +93,8 @@ enum QueueResult {
     Stopping,
     /// The client cancelled the request.
     Cancelled,
+    /// See [`crate::relay::RelayEvent::Unattended`].
+    Unattended,
     /// The deadline passed.
     Late,
 }
@@ -220,8 +222,11 @@ impl ClientSession {
     /// The fast path of every transaction: attaches a matching idle backend. Otherwise returns the input for
     /// [`ClientSession::attach_shared`].
     pub(super) fn take_shared(&mut self) -> Option<PoolReply> {
-        let Some(member) = &self.member else { return None };
-        let line = self.shared.request_permit(&self.target, member);
+        let Some(member) = &mut self.member else { return None };
+        let line = member
+            .place
+            .take()
+            .map_or_else(|| self.shared.request_permit(&self.target, member), PoolReply::Place);
         let PoolReply::Place(mut place) = line else { return Some(line) };
         self.adopt_variables(&place);
         let Some((server, state)) = self.take_idle(&mut place) else { return Some(PoolReply::Place(place)) };
@@ -323,15 +328,10 @@ impl ClientSession {
             client: self.member.as_ref().map_or(0, |member| member.number),
             failed_block: tracker.status() == b'E',
         };
+        let parameters = self.parameters_for_move();
         let taken = {
-            let mut attaching = pin!(self.shared.server_for(
-                &mut place,
-                &slot,
-                &self.target,
-                &self.parameters,
-                &wanted,
-                until
-            ));
+            let mut attaching =
+                pin!(self.shared.server_for(&mut place, &slot, &self.target, &parameters, &wanted, until));
             tokio::select! {
                 biased;
                 taken = &mut attaching => taken,
@@ -364,6 +364,11 @@ impl ClientSession {
             match poll_fn(|cx| self.poll_queue(&mut waiting, patient_until, cx)).await {
                 QueueResult::Place(place) => return Ok(place),
                 QueueResult::Gone => return Err(Flow::End),
+                QueueResult::Unattended => {
+                    if matches!(Box::pin(self.drop_unattended_reads()).await, Flow::End) {
+                        return Err(Flow::End);
+                    }
+                }
                 QueueResult::Cancelled => return Err(self.refused(cancelled()).await),
                 QueueResult::Stopping => {
                     self.fatal(stopping()).await;
@@ -400,6 +405,9 @@ impl ClientSession {
         }
         if self.relay.poll_client_gone(cx).is_ready() {
             return Poll::Ready(QueueResult::Gone);
+        }
+        if self.relay.is_unattended(cx) {
+            return Poll::Ready(QueueResult::Unattended);
         }
         if self.relay.handle.is_wait_cancelled() {
             return Poll::Ready(QueueResult::Cancelled);

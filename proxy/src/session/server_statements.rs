@@ -2,8 +2,8 @@
 
 use super::{ClientSession, Flow};
 use crate::protocol::server_statements::ServerTask;
-use crate::server_agent::ServerAnswer;
-use crate::sql::server::{RewriteContext, ServerRewrite, rewrite};
+use crate::server_agent::{ServerAnswer, helpers_of};
+use crate::sql::server::{RewriteContext, keep_quorum, rewrite};
 
 impl ClientSession {
     pub(super) fn examine_statement(&mut self) -> Flow {
@@ -21,10 +21,15 @@ impl ClientSession {
             // If none has it, PostgreSQL says so.
             with.first().and(without.first()).map(|node| map.name_of(*node))
         };
+        let said = |name: &[u8]| self.relay.params.current.get(name);
+        let is_itself = said(b"is_superuser") != Some(b"on")
+            && said(b"session_authorization") == Some(target.user.as_bytes());
+        let helpers = helpers_of(&map, target.database, &target.user, is_itself);
         self.relay.examine(|text, mark| {
             let (database, user) = (target.name.as_str(), target.user.as_str());
-            let context = RewriteContext { database, user, lends_roles, mark, node_without: &node_without };
-            if rewrites { rewrite(text, &context) } else { ServerRewrite::default() }
+            let context =
+                RewriteContext { database, user, lends_roles, mark, node_without: &node_without, helpers };
+            if rewrites { rewrite(text, &context) } else { keep_quorum(text) }
         });
         Flow::Continue
     }

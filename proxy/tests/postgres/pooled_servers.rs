@@ -236,6 +236,11 @@ async fn a_client_that_listens_hears_from_the_next_primary() {
         while heard.0 == b'S' {
             heard = raw.message().await;
         }
+        assert!(
+            String::from_utf8_lossy(&heard.1).contains("notifications may have been missed"),
+            "{heard:?}"
+        );
+        let heard = raw.message().await;
         assert_eq!(heard.0 as char, 'A', "{mode:?} by node {entry}: {heard:?}");
         notifying.abort();
         raw.send(b'Q', b"execute one\0").await;

@@ -69,7 +69,7 @@ impl Agent {
         if state.leading.is_none() {
             return;
         }
-        let until = if record.is_read_only() {
+        let until = if record.is_read_only() || record.current.is_single() {
             let is_alone = record.current.primary == replica.id
                 && state.is_current_record(record)
                 && state.check_leading(replica.id, record.epoch).is_ok();

@@ -114,7 +114,7 @@ fn configuration(
     if voters.is_empty() {
         voters = placeholders(ballot, positions, winner, wanted);
     }
-    let k = database.current.k.min(voters.len() as u32).max(1);
+    let k = if database.current.is_single() { 0 } else { database.current.k.min(voters.len() as u32).max(1) };
     Configuration { primary: winner, voters, k }
 }
 

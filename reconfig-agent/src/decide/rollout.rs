@@ -92,6 +92,9 @@ pub fn next_step(
             RolloutStep::Restart(copy.report.replica, primary.running)
         });
     }
+    if database.current.is_single() {
+        return RolloutStep::Wait("it has one copy; restart its node".to_owned());
+    }
     let values = goal.values.at_least(primary.running);
     if let Some(copy) = copies.iter().find(|copy| !copy.running.covers(values) && outcome(copy).is_none()) {
         return RolloutStep::Check(copy.report.replica, values);

@@ -16,7 +16,7 @@ use crate::tunnel::REWIND_USER;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::Epoch;
 use quorate_model::configuration::{CLOSE_SETTINGS_VIEW, SENTINEL_SYNC_NAMES};
-use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database};
+use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database, unlist};
 use rustix::process::Signal;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -223,6 +223,10 @@ impl Inner {
         );
         session.rows("making the daemon's table", &own_table).await?;
         super::rewind::make_role(&session).await?;
+        if wanted.is_copy() {
+            // One of them may have the name that this database gets.
+            session.rows("forgetting the source's list of databases", &unlist("true")).await?;
+        }
 
         if wanted.restore.is_some() || wanted.is_drill {
             let is_same_server = wanted.restore.as_ref().is_none_or(|source| source.is_same_server);
@@ -305,7 +309,8 @@ async fn take_over_copy(
     wanted: &Bootstrap,
 ) -> Result<(), InstanceError> {
     const WHAT: &str = "taking the template's copy over";
-    const FORMER: &str = "SELECT datname, oid FROM pg_database WHERE datname NOT IN (current_database(), 'template0', 'template1')";
+    const FORMER: &str = "SELECT datname, oid FROM pg_database \
+        WHERE datname NOT IN (current_database(), 'template0', 'template1') ORDER BY oid LIMIT 1";
     let found = session.row(WHAT, FORMER).await?;
     let (former, oid) = (found.get::<String>(0)?, found.get::<u32>(1)?);
     // They had not committed when the copy was made, and their coordinator knows only the template.

@@ -16,6 +16,7 @@ use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::sync_names::SyncStandbyNames;
 use super::{Inner, Instance};
+use quorate_model::configuration::sync_names_setting;
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +108,9 @@ impl Inner {
         // existing one shows.
         let session = self.sessions.quick(SYNC_NAMES_DEADLINE).await?;
         let poll = GrowingPause::from(RELOAD_POLL);
-        while session.row(WHAT, "SHOW synchronous_standby_names").await?.text(0) != Some(names) {
+        while session.row(WHAT, "SHOW synchronous_standby_names").await?.text(0)
+            != Some(sync_names_setting(names))
+        {
             poll.pause().await;
         }
         self.sessions.keep(session);

@@ -56,7 +56,7 @@ impl Postgres {
                 inspect(&directory).map_err(|reason| LocateError::Unusable { directory, reason })
             })
             .transpose()?;
-        let mut packaged: Vec<_> = installed().iter().filter_map(|dir| inspect(dir).ok()).collect();
+        let mut packaged: Vec<_> = package_directories().iter().filter_map(|dir| inspect(dir).ok()).collect();
         packaged.sort_by_key(|found| Reverse(found.version));
         let path = std::env::var_os("PATH").unwrap_or_default();
         let mut others: Vec<_> =
@@ -117,7 +117,7 @@ impl Postgres {
 
 /// Where packages put it: `/usr/lib/postgresql/<major>/bin` (Debian), `/usr/lib/postgresql<major>/bin` (SUSE),
 /// `/usr/libexec/postgresql<major>` (Alpine), `/usr/pgsql-<major>/bin` (the PGDG's RPMs). `scripts/setup` looks there too.
-fn installed() -> Vec<PathBuf> {
+pub fn package_directories() -> Vec<PathBuf> {
     let in_directory = |parent: &str, prefix: &'static str| {
         let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
         entries

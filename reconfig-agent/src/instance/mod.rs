@@ -83,7 +83,7 @@ pub use error::InstanceError;
 pub use following::RegionSeeder;
 pub use lifecycle::DROPPED_SUFFIX;
 pub use limits::InstanceLimits;
-pub use locate::{LocateError, Postgres};
+pub use locate::{LocateError, Postgres, package_directories};
 pub use observe::{InstanceProgress, PrimaryFigures, StandbyRow};
 pub use parameter_check::ParameterFault;
 pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};

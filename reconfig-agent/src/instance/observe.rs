@@ -91,7 +91,7 @@ impl Instance {
     pub async fn primary_figures(&self) -> Result<PrimaryFigures, InstanceError> {
         const ROW: &str = "SELECT (SELECT extract(epoch FROM min(flush_lag)) FROM pg_stat_replication \
                 WHERE sync_state <> 'async'), \
-            (SELECT max(age(datfrozenxid)) FROM pg_database)";
+            (SELECT max(age(datfrozenxid)) FROM pg_database WHERE datconnlimit <> -2)";
         let row = self.inner.sessions.repeated_row("reading the figures", ROW, QUICK).await?;
         Ok(PrimaryFigures { commit_wait_s: row.maybe(0)?, transaction_id_age: row.get(1)? })
     }

@@ -95,11 +95,13 @@ impl SqlSession {
         const WHAT: &str = "connecting to the instance";
         let stream = connect_unlinked(&sockets.join(SOCKET_NAME)).await;
         let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
+        // A tenant's event triggers must not run as the superuser.
+        let no_triggers = if user == SUPERUSER { " -c session_replication_role=replica" } else { "" };
         let (client, mut connection) = Config::new()
             .user(user)
             .dbname(database)
             .application_name(application)
-            .options(purpose.options())
+            .options(purpose.options() + no_triggers)
             .connect_raw(stream, NoTls)
             .await
             .map_err(|e| InstanceError::sql(WHAT, &e))?;

@@ -8,7 +8,7 @@ use super::log_filter;
 use super::paths::Paths;
 use super::user::OsUser;
 use super::version::Version;
-use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_model::configuration::{SENTINEL_SYNC_NAMES, sync_names_setting};
 use quorate_model::parameters::Parameters;
 use quorate_model::{Capacity, ClusterSetting, ReplicaId};
 use std::fmt::Write;
@@ -94,7 +94,7 @@ impl InstanceSettings<'_> {
         set("full_page_writes", "on");
         set("wal_log_hints", "on");
         set("synchronous_commit", "on");
-        set("synchronous_standby_names", self.sync_names);
+        set("synchronous_standby_names", sync_names_setting(self.sync_names));
         // No commit can be acknowledged, so writes fail at once by default instead of waiting.
         let read_only = self.sync_names == SENTINEL_SYNC_NAMES;
         set("default_transaction_read_only", if read_only { "on" } else { "off" });

@@ -60,7 +60,7 @@ impl Instance {
             EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) setting WHERE starts_with(setting, 'log_min_messages=')), \
             (SELECT max(at) FROM (SELECT oid FROM pg_database UNION ALL SELECT 0) all_databases, \
                 pg_stat_get_db_checksum_last_failure(oid) at WHERE at > pg_postmaster_start_time()), \
-            (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database)";
+            (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database WHERE datconnlimit <> -2)";
         let row = self.inner.sessions.repeated_row("checking the primary", ROW, QUICK).await?;
         self.inner.log_rules.inside_database.store(row.is_true(2)?, Ordering::Relaxed);
         let lagging =

@@ -18,6 +18,9 @@ impl SyncStandbyNames {
     }
 
     fn read(text: &str) -> Option<SyncStandbyNames> {
+        if text == quorate_model::configuration::SINGLE_SYNC_NAMES {
+            return Some(SyncStandbyNames { k: 0, names: BTreeSet::new() });
+        }
         let (k, list) = text.trim().strip_prefix("ANY ")?.split_once('(')?;
         let k: usize = k.trim().parse().ok()?;
         let listed: Vec<&str> = list.strip_suffix(')')?.split(',').map(str::trim).collect();

@@ -32,7 +32,8 @@ impl Instance {
 
     /// The counters of dead rows are not replicated. `ANALYZE` estimates them, here as gently as autovacuum would.
     pub async fn analyze_after_promotion(&self) -> Result<(), InstanceError> {
-        const DATABASES: &str = "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datname <> current_database()";
+        const DATABASES: &str = "SELECT datname FROM pg_database WHERE datname NOT IN (current_database(), 'template0', 'template1') \
+            ORDER BY oid LIMIT 1";
         const TABLES: &str = "SELECT relid::regclass FROM pg_stat_user_tables JOIN pg_class ON oid = relid \
             WHERE relkind IN ('r', 'm') AND relpersistence = 'p' \
                 AND coalesce(greatest(last_analyze, last_autoanalyze) < pg_postmaster_start_time(), true) \

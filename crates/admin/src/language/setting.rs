@@ -98,7 +98,9 @@ fn read_value(cursor: &mut TokenCursor<'_>, setting: &Setting) -> Result<Option<
         | SettingKind::Seconds(..)
         | SettingKind::ArchiveAddress
         | SettingKind::PublicKeys => cursor.quantity(&expected)?,
-        SettingKind::Networks | SettingKind::Certificates => cursor.text("a value in quotes")?,
+        SettingKind::Networks | SettingKind::Certificates | SettingKind::Names => {
+            cursor.text("a value in quotes")?
+        }
         _ => cursor.text_or_number(&expected).or_else(|_| cursor.name(&expected))?,
     };
     stored(setting, text.trim())
@@ -119,6 +121,7 @@ pub fn expected(setting: &Setting) -> String {
             format!("a time such as '30 s' or '{long}'{}", if least == 0 { ", or 'never'" } else { "" })
         }
         SettingKind::TierName => "the name of a tier".to_owned(),
+        SettingKind::Names => "names with commas between them, or ''".to_owned(),
         SettingKind::RegionName => {
             "the name of a paired region, or 'off'; for a database, 'on' or 'off'".to_owned()
         }
@@ -167,6 +170,15 @@ fn stored(setting: &Setting, text: &str) -> Result<String, String> {
         }
         SettingKind::RegionName if is_none => Ok(setting.default.to_owned()),
         SettingKind::TierName | SettingKind::RegionName => Ok(lower),
+        SettingKind::Names => {
+            let names = lower.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
+            let names = Vec::from_iter(std::collections::BTreeSet::from_iter(names)).join(",");
+            names
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_-,".contains(&byte))
+                .then_some(names)
+                .ok_or_else(invalid)
+        }
         SettingKind::Networks => {
             AllowList::parse(text).map(|list| list.to_string()).map_err(|error| error.to_string())
         }

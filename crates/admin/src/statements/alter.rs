@@ -11,8 +11,9 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::capacity::new_revision;
 use quorate_model::parameters::{self, ParameterChanges};
 use quorate_model::settings::{
-    BALANCE, COPY_RATE, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS,
+    BALANCE, COPIES, COPY_RATE, EXTENSIONS, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS,
 };
+use quorate_model::tenants::extensions::PRELOADED;
 use quorate_model::{
     Command, CommandError, DatabaseName, Facts, Feature, PartitionMap, SettingOwner, SqlError, lookup,
     setting_values,
@@ -183,6 +184,7 @@ impl AdminStatement for AlterSettings {
         check_features(&before, owner.scope(), changes)?;
         archive_settings::check_changes(session, &before, changes).await?;
         super::geo::check_changes(session, &before, owner, changes).await?;
+        super::offers::check_changes(session, &before, owner, changes).await?;
         let command = match parameters.is_empty() {
             true => before.change_settings(owner, changes, session.context.now_ms()),
             false => before.change_stored(owner, stored(changes, parameters)),
@@ -205,7 +207,12 @@ impl AdminStatement for AlterSettings {
         }
         let has = |group| changes.iter().any(|(setting, _)| setting.group == group);
         let has_memory = !is_all && changes.iter().any(|(setting, _)| **setting == MEMORY);
-        if !parameters.is_empty() || has_memory || has(SettingGroup::Postgres) {
+        let preloads = [&before, &after].into_iter().any(|map| {
+            let allowed = name.find(map).map(|owner| map.allowed_extensions(owner)).unwrap_or_default();
+            allowed.iter().any(|extension| PRELOADED.contains(&extension.as_str()))
+        });
+        let preloads = preloads && changes.iter().any(|(setting, _)| **setting == EXTENSIONS);
+        if !parameters.is_empty() || has_memory || preloads || has(SettingGroup::Postgres) {
             let is_own_command = owner.scope() == SettingScope::Cluster && has(SettingGroup::Postgres);
             let mut retries = after.forget_rollbacks(parameters, has_memory);
             retries.push(Command::SetClusterSettings([new_revision(session.context.now_ms())].into()));
@@ -233,6 +240,7 @@ impl AdminStatement for AlterSettings {
                 _ if **setting == FAILOVER && value.as_deref() == Some("suspended") => {
                     "a lost primary is not replaced until RESET failover; quorate status shows this"
                 }
+                _ if **setting == COPIES => "databases that exist keep their number of copies",
                 _ if **setting == COPY_RATE => "a copy that has begun keeps its rate",
                 _ if **setting == BALANCE
                     && value.as_deref() != Some("automatic")

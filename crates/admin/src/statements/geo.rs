@@ -186,6 +186,9 @@ pub async fn check_changes(
     else {
         return Ok(());
     };
+    if map.makes_single_copies() || map.databases.values().any(|database| database.current.is_single()) {
+        return Err(SqlError::not_supported("databases with one copy get none in another region"));
+    }
     match owner {
         SettingOwner::Server(_) if !map.regions.all.contains_key(value) => Err(no_such_region(map, value)),
         SettingOwner::Server(server) if map.geo(server.id).is_some() => Ok(()),

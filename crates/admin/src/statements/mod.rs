@@ -22,8 +22,10 @@ mod explain_placement;
 mod failpoint;
 mod force_recover;
 mod geo;
+mod logins;
 mod move_replica;
 mod objective;
+mod offers;
 mod operators;
 mod parameters;
 mod passwords;
@@ -121,6 +123,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_servers::SPEC,
     show_server::SPEC,
     show_usage::SPEC,
+    offers::SPEC,
     show_databases::SPEC,
     dropped::SHOW,
     backups::SHOW_BACKUPS,
@@ -190,6 +193,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drop_replica::SPEC,
     suspect_node::SPEC,
     superuser::SPEC,
+    logins::GRANT,
+    logins::REVOKE,
     operators::CREATE,
     operators::ALTER,
     operators::DROP,

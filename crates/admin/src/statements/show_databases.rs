@@ -90,6 +90,8 @@ fn row(
 
 fn warning(map: &PartitionMap, database: &Database, layout: &Layout<'_>) -> Option<String> {
     let mut warnings = Vec::from_iter(layout.lack_of_place(database));
+    warnings
+        .extend(database.current.is_single().then(|| quorate_model::configuration::SINGLE_COPY.to_owned()));
     warnings.extend(map.database_major(database.id).and_then(postgres::untested));
     warnings.extend(map.collation_mismatches(database).iter().map(ToString::to_string));
     (!warnings.is_empty()).then(|| warnings.join("; "))

@@ -11,7 +11,9 @@ use clap::Args;
 use quorate_clock::unix_ms;
 use quorate_config::token::{DEFAULT_VALIDITY, JoinToken, parse_validity};
 use quorate_config::{Config, hex};
+use quorate_model::configuration::SINGLE_COPY;
 use quorate_model::roster::id_like;
+use quorate_model::settings::COPIES;
 use quorate_model::{ClusterId, Command, NodeId};
 use quorate_node::address;
 use quorate_node::directory::stored::StoredMembers;
@@ -35,6 +37,9 @@ pub struct InitArgs {
     /// Write the token to this file instead of printing it.
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// The copies that each database gets. 1 is for development: this node is then enough, and there is no failover.
+    #[arg(long, env = "QUORATE_COPIES", default_value = "3", value_parser = ["3", "1"])]
+    copies: String,
     #[command(flatten)]
     machine: MachineArgs,
 }
@@ -65,12 +70,17 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     machine.begin(config)?;
     let identity = make_keys(config)?;
     let token = JoinToken::generate(vec![config.peer_address()], identity.authority());
-    let first = [
+    let mut first = vec![
         Command::NameCluster(cluster),
         Command::RegisterNode(config.record()),
         token.record(valid, None, "init", unix_ms()),
         quorate_admin::isolation::new_cluster_tls(),
     ];
+    let is_single = args.copies == "1";
+    if is_single {
+        first.push(Command::SetClusterSettings([(COPIES.name.to_owned(), args.copies)].into()));
+        say(&format!("warning: each database has {SINGLE_COPY}"));
+    }
     make_map(config, identity, first).await?;
     StoredMembers { cluster_name: Some(name.clone()), ..StoredMembers::default() }.store(&config.data_dir)?;
     machine.finish(&draft)?;
@@ -89,8 +99,9 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         valid.map_or("does not expire".to_owned(), |_| format!("is valid for {}", args.token_valid.trim()));
     let text = format!(
         "{name} was made, with {node} at {advertise} as its first node. Start it:\n  {start}\n\
-         A database needs nodes in three fault domains. On each further machine:\n  sudo quorate join {argument} --fault-domain NAME\n\
+         {needed}On each further machine:\n  sudo quorate join {argument} --fault-domain NAME\n\
          The token {validity} and gives access to all data; \"quorate token create\" makes others.",
+        needed = if is_single { "" } else { "A database needs nodes in three fault domains. " },
         node = config.name,
         start = machine.start_command(),
     );
@@ -133,7 +144,7 @@ fn make_keys(config: &Config) -> anyhow::Result<Arc<Identity>> {
     Ok(Identity::load(node, directory)?)
 }
 
-async fn make_map(config: &Config, identity: Arc<Identity>, commands: [Command; 4]) -> anyhow::Result<()> {
+async fn make_map(config: &Config, identity: Arc<Identity>, commands: Vec<Command>) -> anyhow::Result<()> {
     let (node, directory) = (NodeId(config.id), config.data_dir.join("map"));
     // Of an unfinished attempt. The directory itself may be a mount point.
     for entry in std::fs::read_dir(&directory).into_iter().flatten() {

@@ -16,7 +16,7 @@ pub struct NodeArgs {
     /// Path of the node's TOML configuration file.
     #[arg(long, env = "QUORATE_CONFIG", default_value = DEFAULT_PATH)]
     config: PathBuf,
-    /// Create this logical server and database as soon as three fault domains run, if the cluster has never had one.
+    /// Create this logical server and database as soon as enough nodes run, if the cluster has never had one.
     /// The login's password is taken from QUORATE_PASSWORD.
     #[arg(long, env = "QUORATE_DATABASE", value_name = "SERVER.DATABASE")]
     create_database: Option<String>,

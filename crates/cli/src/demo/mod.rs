@@ -21,8 +21,8 @@ const START_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct DemoArgs {
-    /// Number of nodes, 3 to 9.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=9))]
+    /// Number of nodes, 3 to 9. With 1, databases have one copy and no failover, for development.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     /// 2 starts two such clusters, east and west, and keeps copies of the database in both.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=2))]
@@ -61,6 +61,10 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         options.regions == 1 || !options.no_archive,
         "a second region is seeded from the archive"
     );
+    anyhow::ensure!(
+        options.nodes >= 3 || (options.nodes, options.regions) == (1, 1),
+        "a database needs three nodes; hint: or give --nodes 1, for one copy in one region"
+    );
     Postgres::locate(None)?;
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
         OsUser::for_instances()?.check_reaches(there)?;
@@ -83,7 +87,12 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         layout.remove_json()?;
         leftovers::stop_leftovers(&layout.directory, &progress).await?;
         layout.check_ports()?;
-        progress(&format!("starting {} nodes in {}", options.nodes, layout.directory.display()));
+        progress(&format!(
+            "starting {} node{} in {}",
+            options.nodes,
+            if options.nodes == 1 { "" } else { "s" },
+            layout.directory.display()
+        ));
     }
     let mut nodes = DemoNodes::start(&layouts)?;
     let ready = async {
@@ -92,7 +101,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         if !options.no_database {
             setup::bring_up(&layouts[0], &progress).await?;
         }
-        for layout in layouts.iter().filter(|_| !options.no_archive) {
+        for layout in layouts.iter().filter(|_| !options.no_archive && options.nodes > 1) {
             if let Err(error) = setup::archive(layout, &progress).await {
                 progress(&format!("the demo has no backups: {error:#}"));
             }

@@ -6,6 +6,7 @@ use anyhow::Context;
 use comfy_table::{Table, presets};
 use quorate_admin::language::quote;
 use quorate_archive::keys::Keyring;
+use quorate_model::configuration::SINGLE_COPY;
 use std::fs::{DirBuilder, File};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -52,6 +53,9 @@ pub async fn bring_up(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::
     // An operator may have dropped it and created others.
     if app().await?.is_none() {
         progress("creating the database demo.app");
+        if layout.nodes.len() == 1 && rows(&admin, "SHOW NODES").await?.len() == 1 {
+            rows(&admin, "ALTER CLUSTER SET copies = 1").await?;
+        }
         match admin.simple_query("CREATE SERVER demo ADMIN demo PASSWORD 'demo'").await {
             Ok(_) => {}
             // An earlier start was interrupted right after it.
@@ -145,6 +149,11 @@ pub fn table_of(layout: &DemoLayout, nodes: &DemoNodes) -> Table {
 /// The table, the connection string, and three things to try.
 pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
     let (table, url, admin) = (table_of(layout, nodes), layout.url(), layout.admin_url());
+    if layout.nodes.len() == 1 {
+        return format!(
+            "{table}\n\nconnect:  {url}\noperate:  {admin}\n\nEach database has {SINGLE_COPY}.\n"
+        );
+    }
     format!(
         "{table}\n\n\
          connect:  {url}   (any node's client port will do)\n\

@@ -39,7 +39,8 @@ impl PartitionMap {
         if let Some(most) = self.reached_limit() {
             return Err(CommandError::LimitReached(format!("this cluster holds at most {most} databases")));
         }
-        if placement.len() < 2 || placement.len() > MAX_REPLICAS {
+        let least = if self.makes_single_copies() { 1 } else { 2 };
+        if placement.len() < least || placement.len() > MAX_REPLICAS {
             return Err(CommandError::Unsafe("a database needs at least two copies".to_owned()));
         }
         placement.iter().try_for_each(|node| self.check_takes_replicas(*node))?;
@@ -49,7 +50,8 @@ impl PartitionMap {
             .map(|node| (ReplicaId(self.next_id()), Replica { node: *node, state: ReplicaState::Up }))
             .collect();
         let primary = replicas[0].0;
-        let voters = replicas[1..].iter().map(|(id, _)| *id);
+        let current =
+            Configuration::of(replicas.iter().map(|(id, _)| *id)).unwrap_or(Configuration::single(primary));
         let target = format!("{server}.{name}");
         let database = Database {
             id,
@@ -58,7 +60,7 @@ impl PartitionMap {
             version: 1,
             epoch: Epoch::new(0, 1, 0),
             phase: Phase::Creating,
-            current: Configuration::new(primary, voters, 1),
+            current,
             primary_since: Epoch::new(0, 1, 0),
             previous: Vec::new(),
             copies: replicas.len() as u32,

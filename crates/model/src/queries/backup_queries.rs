@@ -6,7 +6,9 @@ use crate::{Database, DatabaseId, Facts, PartitionMap, Phase, ServerId};
 
 impl PartitionMap {
     pub fn archive_policy(&self, database: &Database) -> ArchivePolicy<'_> {
-        self.policy_over(self.database_facts.get(&database.id), Some(database.server))
+        let policy = self.policy_over(self.database_facts.get(&database.id), Some(database.server));
+        // Secondaries write the archive.
+        ArchivePolicy { address: policy.address.filter(|_| !database.current.is_single()), ..policy }
     }
 
     /// The policy of a database with these facts, or without them that of a server or the cluster.

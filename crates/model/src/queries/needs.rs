@@ -5,7 +5,8 @@ use crate::{DatabaseId, NodeId, PartitionMap};
 /// The database fact with its needs, separated by commas. An extension stands there by its name.
 pub const NEEDS: &str = "postgres.needs";
 pub const ICU: &str = "icu:";
-const LOCALE: &str = "locale:";
+/// Begins the need of a locale.
+pub const LOCALE: &str = "locale:";
 /// The node fact with its locales, which are the same for all majors. See [`locales_fact`].
 pub const LOCALES: &str = "postgres.offers.locales";
 pub const OFFERS_PREFIX: &str = "postgres.offers.";

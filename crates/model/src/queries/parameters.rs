@@ -4,7 +4,8 @@
 //! start stays stored, and the database's fact `rolled_back.NAME` keeps it from being used.
 
 use crate::objective::FACT_PREFIX;
-use crate::settings::MEMORY;
+use crate::settings::{EXTENSIONS, MEMORY};
+use crate::tenants::extensions;
 use crate::{CapacityGoal, ClusterSetting, Command, Database, Facts, PartitionMap, SettingOwner};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -95,7 +96,32 @@ impl PartitionMap {
                 all.entry(name.to_owned()).or_insert(ParameterValue { text, source, is_derived: true });
             }
         }
+        if let SettingOwner::Database(database) = owner {
+            self.preload_extensions(database, &mut all);
+        }
         all
+    }
+
+    /// Adds what the database's allowed extensions need.
+    fn preload_extensions<'m>(
+        &'m self,
+        database: &'m Database,
+        all: &mut BTreeMap<String, ParameterValue<'m>>,
+    ) {
+        let allowed = self.setting(SettingOwner::Database(database), &EXTENSIONS);
+        let Some(source) = allowed.source else { return };
+        let value = |text: &str| ParameterValue { text: text.to_owned(), source, is_derived: false };
+        for library in extensions::names(&allowed.text).filter(|name| extensions::PRELOADED.contains(name)) {
+            let list = &mut all.entry("shared_preload_libraries".to_owned()).or_insert(value("")).text;
+            if !list.contains(library) {
+                *list += &format!("{}{library}", if list.trim().is_empty() { "" } else { "," });
+            }
+            // An instance has no port for it to connect to.
+            if library == "pg_cron" {
+                all.insert("cron.use_background_workers".to_owned(), value("on"));
+                all.insert("cron.database_name".to_owned(), value(&database.name));
+            }
+        }
     }
 
     /// The cluster's goal, with the values that the database has or inherits.

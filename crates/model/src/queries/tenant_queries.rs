@@ -1,7 +1,8 @@
 //! What the map tells of a logical server's databases and roles.
 
-use crate::tenants::{CREATION_OPTIONS, OPTION_PREFIX};
-use crate::{Database, DatabaseId, PartitionMap, ServerId};
+use crate::settings::{COPIES, EXTENSIONS};
+use crate::tenants::{CREATION_OPTIONS, OPTION_PREFIX, extensions};
+use crate::{Database, DatabaseId, PartitionMap, ServerId, SettingOwner};
 
 impl PartitionMap {
     pub fn databases_of(&self, server: ServerId) -> impl Iterator<Item = &Database> {
@@ -18,6 +19,16 @@ impl PartitionMap {
     pub fn lends_roles(&self, database: &Database, user: &str) -> bool {
         self.database_major(database.id) == Some(15)
             && self.servers.get(&database.server).is_some_and(|server| server.admin == user)
+    }
+
+    /// Those that an operator has allowed, beside the ones that every tenant may create.
+    pub fn allowed_extensions(&self, owner: SettingOwner<'_>) -> Vec<String> {
+        extensions::names(&self.setting(owner, &EXTENSIONS).text).map(str::to_owned).collect()
+    }
+
+    /// Whether new databases get a single copy, for development.
+    pub fn makes_single_copies(&self) -> bool {
+        self.setting(SettingOwner::Cluster, &COPIES).text == "1"
     }
 
     /// Those of [`CREATION_OPTIONS`] that the database was given.

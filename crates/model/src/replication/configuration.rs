@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Configuration {
     pub primary: ReplicaId,
-    /// Standbys whose flushes count; never the primary. Empty only after a forced recovery, when no commit
-    /// can be acknowledged until a second replica exists (safety:valid-configuration).
+    /// Standbys whose flushes count; never the primary. Empty for a single copy, and after a forced recovery, when no
+    /// commit can be acknowledged until a second replica exists (safety:valid-configuration).
     pub voters: BTreeSet<ReplicaId>,
     /// How many voters a commit needs beside the primary; 1 <= k, and k <= voters when there are any
-    /// (safety:valid-configuration).
+    /// (safety:valid-configuration). Zero only for a single copy.
     pub k: u32,
 }
 
@@ -39,6 +39,15 @@ impl Configuration {
     /// A primary without voters: it serves reads, and every commit waits.
     pub fn lone(primary: ReplicaId) -> Self {
         Configuration { primary, voters: BTreeSet::new(), k: 1 }
+    }
+
+    /// The only copy of a database for development. It commits alone.
+    pub fn single(primary: ReplicaId) -> Self {
+        Configuration { k: 0, ..Configuration::lone(primary) }
+    }
+
+    pub fn is_single(&self) -> bool {
+        self.k == 0 && self.is_lone()
     }
 
     pub fn is_lone(&self) -> bool {
@@ -94,6 +103,9 @@ impl Configuration {
     /// The primary's `synchronous_standby_names`. Never empty (safety:explicit-sync-names): a lone primary
     /// gets a name that no walreceiver uses, so its commits wait.
     pub fn sync_names(&self) -> String {
+        if self.is_single() {
+            return SINGLE_SYNC_NAMES.to_owned();
+        }
         if self.is_lone() {
             return SENTINEL_SYNC_NAMES.to_owned();
         }
@@ -106,6 +118,17 @@ impl Configuration {
 /// no tunnel ever presents, so that a stray commit waits instead of being acknowledged
 /// (safety:explicit-sync-names).
 pub const SENTINEL_SYNC_NAMES: &str = "ANY 1 (quorate_nobody)";
+
+/// How such a database is marked.
+pub const SINGLE_COPY: &str = "one copy, for development only: it has no failover and no backups";
+
+/// Stands for the empty `synchronous_standby_names` of a single copy, which must not arise by accident.
+pub const SINGLE_SYNC_NAMES: &str = "single copy";
+
+/// The value that PostgreSQL gets for these names.
+pub fn sync_names_setting(names: &str) -> &str {
+    if names == SINGLE_SYNC_NAMES { "" } else { names }
+}
 
 /// Revokes `UPDATE` on `pg_settings` in the current database. PostgreSQL grants it to `PUBLIC`, and such an
 /// update is a SET whose text need not name the setting (`WHERE name LIKE 'synch%'`). The change is recorded

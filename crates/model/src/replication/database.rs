@@ -310,7 +310,7 @@ impl Database {
     /// Whether no voter exists to acknowledge a commit: after a forced recovery, until a second replica is
     /// ready.
     pub fn is_read_only(&self) -> bool {
-        self.current.is_lone() && !self.is_following()
+        self.current.is_lone() && !self.current.is_single() && !self.is_following()
     }
 
     /// Whether another region owns it.
@@ -322,6 +322,12 @@ impl Database {
     pub fn check(&self) -> Result<(), &'static str> {
         if self.is_following() {
             return Ok(());
+        }
+        if self.copies == 1 {
+            let is_whole = self.current.is_single()
+                && self.previous.is_empty()
+                && self.replicas.keys().eq([&self.current.primary]);
+            return is_whole.then_some(()).ok_or("a database that was created with one copy keeps that one");
         }
         for c in self.configurations() {
             if !c.is_valid() {

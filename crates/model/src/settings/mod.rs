@@ -38,6 +38,8 @@ pub enum SettingKind {
     ArchiveAddress,
     PublicKeys,
     RegionName,
+    /// Of extensions, stored with commas between them.
+    Names,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -51,6 +51,9 @@ settings! {
     /// Whether the new primary is asked about a commit whose reply was lost.
     OUTCOMES "outcomes": Choice(&["tracked", "untracked"]) = "tracked", DATABASE, Sessions;
 
+    /// Whether a session that may have missed a notification in a failover gets a warning, or is ended.
+    MISSED_NOTIFICATIONS "missed_notifications": Choice(&["warn", "disconnect"]) = "warn", INHERITED, Sessions, needs Applications;
+
     /// The addresses that clients may connect from.
     ALLOW "allow": Networks = "all", SERVER, Access;
     /// Whether clients need the role's password, or a certificate whose common name is the role.
@@ -61,6 +64,8 @@ settings! {
     TLS "tls": Choice(&["optional", "remote", "required", "bound"]) = "remote", &[Cluster, Server], Access;
     /// The server's admin login may create databases until it has this many.
     MAX_DATABASES "max_databases": Integer(0, u32::MAX) = "32", SERVER, Access;
+    /// Further extensions that the tenant may create, of those that need a superuser.
+    EXTENSIONS "extensions": Names = "", &[Server, Database], Access, needs Applications;
 
     // PostgreSQL's ranges, less the values that leave too little for the daemon's sessions, standbys and base backups.
     /// Connections of each instance, 12 of which are reserved for the daemon.
@@ -120,6 +125,8 @@ settings! {
     /// WAL that all its databases write.
     BUDGET_LOG_RATE "budget_log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", SERVER, Budget, needs Budgets;
 
+    /// The copies that a new database gets. One is for development only: it has no failover, and is lost with its disk.
+    COPIES "copies": Choice(&["3", "1"]) = "3", CLUSTER, Replication, needs Applications;
     /// Whether a lost primary is replaced. While suspended, the database waits for its primary to return.
     FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication, needs FailoverSettings;
     /// Writers are slowed so that each secondary can replay its WAL within this time.

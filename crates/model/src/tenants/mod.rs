@@ -1,7 +1,9 @@
 //! What belongs to logical servers beside their databases: roles, limits, and dropped databases. Since 0.7.
 
 pub mod allow;
+pub mod extensions;
 pub mod objective;
+pub mod rights;
 pub mod roles;
 pub mod server;
 
@@ -33,6 +35,10 @@ pub const IS_NEW: FactKey<bool> = FactKey::new("tenant.new");
 pub const HAS_KNOWN_PASSWORD: FactKey<bool> = FactKey::new("tenant.password_known");
 /// A database fact: the tenant has chosen its name. One that is created so is open to all roles, as in PostgreSQL.
 pub const BY_TENANT: FactKey<bool> = FactKey::new("tenant.created");
+/// A database fact: it has the functions behind the admin login's rights, so statements may be rewritten to call them.
+pub const HAS_HELPERS: FactKey<bool> = FactKey::new("tenant.helpers");
+/// A database fact: `ALLOW_CONNECTIONS false`. Its instance allows them all the same, for the daemon.
+pub const REFUSES_LOGINS: FactKey<bool> = FactKey::new("tenant.refuses_logins");
 /// A database fact: the number of the database that it begins as a copy of.
 pub const TEMPLATE: FactKey<DatabaseId> = FactKey::new("tenant.template");
 /// Begins the database facts that hold an option of `CREATE DATABASE`.
@@ -44,6 +50,25 @@ pub const DEFAULT_CTYPE: &str = "C.UTF-8";
 /// The options that only the creation can apply.
 pub const CREATION_OPTIONS: [&str; 7] =
     ["encoding", "lc_collate", "lc_ctype", "locale_provider", "icu_locale", "icu_rules", "builtin_locale"];
+
+/// Beside a primary's socket: for each session that has moved, its pid at the login and its pid now, in JSON.
+pub const MOVED_PIDS_FILE: &str = "moved.json";
+/// The rows of `pg_database` from this oid on stand for the server's other databases. Real ones are created before the
+/// counter gets far.
+pub const FIRST_LISTED_OID: u64 = 2_000_000_000;
+
+/// The statements that delete those rows of `pg_database` for which the SQL `condition` holds, and all about them.
+pub fn unlist(condition: &str) -> String {
+    let listed = format!("(SELECT oid FROM pg_database WHERE oid >= {FIRST_LISTED_OID} AND {condition})");
+    let class = "'pg_database'::regclass";
+    format!(
+        "DELETE FROM pg_db_role_setting WHERE setdatabase IN {listed}; \
+         DELETE FROM pg_shdepend WHERE classid = {class} AND objid IN {listed}; \
+         DELETE FROM pg_shdescription WHERE classoid = {class} AND objoid IN {listed}; \
+         DELETE FROM pg_shseclabel WHERE classoid = {class} AND objoid IN {listed}; \
+         DELETE FROM pg_database WHERE oid IN {listed}"
+    )
+}
 
 /// The database of the daemon's own tables, in the instance with this socket directory. Where the tenant has the
 /// usual name, the daemon's database is renamed and keeps its oid.

@@ -2,15 +2,20 @@
 -- runs in an empty schema of the same name that no other session can see, and its objects are moved afterwards.
 CREATE OR REPLACE FUNCTION {extension_function}(
     creates bool, extension name, place name, version text, cascades bool, caller name
-) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $function$
+) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $function$
 DECLARE
     earlier oid[] := ARRAY(SELECT oid FROM pg_extension);
     owner oid := (SELECT oid FROM pg_roles WHERE rolname = caller AND pg_has_role(session_user, oid, 'MEMBER'));
-    tenants oid := (SELECT oid FROM pg_namespace WHERE nspname = place);
+    fixed name := (SELECT schema FROM pg_available_extension_versions WHERE name = extension AND schema IS NOT NULL LIMIT 1);
+    tenants oid := (SELECT oid FROM pg_namespace WHERE nspname = coalesce(fixed, place));
+    -- Its schema is one that no tenant has written to.
+    is_direct bool := fixed IS NOT NULL AND (fixed = 'pg_catalog' OR tenants IS NULL);
     cubes oid := (SELECT extnamespace FROM pg_extension WHERE extname = 'cube' AND extension = 'earthdistance');
     empty oid;
     one record;
 BEGIN
+    place := coalesce(fixed, place);
     IF (extension = ANY ('{{offered}}') AND owner IS NOT NULL) IS NOT TRUE THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for extension "%s"', extension);
     ELSIF version <> (SELECT default_version FROM pg_available_extensions WHERE name = extension) THEN
@@ -23,6 +28,8 @@ BEGIN
         END IF;
         EXECUTE format('ALTER EXTENSION %I UPDATE', extension);
         RETURN;
+    ELSIF is_direct THEN
+        EXECUTE format('CREATE EXTENSION %I', extension);
     ELSIF tenants IS NULL THEN
         RAISE invalid_schema_name USING MESSAGE =
             coalesce('schema "' || place || '" does not exist', 'no schema has been selected to create in');
@@ -32,37 +39,52 @@ BEGIN
         RAISE feature_not_supported USING MESSAGE = 'extension "earthdistance" must be in the schema of "cube"';
     END IF;
 
-    EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside"; CREATE SCHEMA %1$I', place);
-    empty := (SELECT oid FROM pg_namespace WHERE nspname = place);
-    IF cubes IS NOT NULL THEN
-        EXECUTE format('ALTER EXTENSION cube SET SCHEMA %I', place);
-        -- Its owner may have added something.
-        IF EXISTS (SELECT FROM pg_roles WHERE NOT rolsuper AND oid IN (
-                SELECT proowner FROM pg_proc WHERE pronamespace = empty
-                UNION ALL SELECT oprowner FROM pg_operator WHERE oprnamespace = empty
-                UNION ALL SELECT typowner FROM pg_type WHERE typnamespace = empty)) THEN
-            RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
+    IF NOT is_direct THEN
+        EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside"; CREATE SCHEMA %1$I', place);
+        empty := (SELECT oid FROM pg_namespace WHERE nspname = place);
+        IF cubes IS NOT NULL THEN
+            EXECUTE format('ALTER EXTENSION cube SET SCHEMA %I', place);
+            -- Its owner may have added something.
+            IF EXISTS (SELECT FROM pg_roles WHERE NOT rolsuper AND oid IN (
+                    SELECT proowner FROM pg_proc WHERE pronamespace = empty
+                    UNION ALL SELECT oprowner FROM pg_operator WHERE oprnamespace = empty
+                    UNION ALL SELECT typowner FROM pg_type WHERE typnamespace = empty)) THEN
+                RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
+            END IF;
         END IF;
+        EXECUTE format('CREATE EXTENSION %I SCHEMA %I %s', extension, place, CASE WHEN cascades THEN 'CASCADE' END);
+        FOR one IN SELECT attrelid::regclass AS catalog, attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+            WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'r' AND attname LIKE '%namespace'
+        LOOP
+            EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2', one.catalog, one.attname) USING tenants, empty;
+        END LOOP;
+        UPDATE pg_depend SET refobjid = tenants WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, empty);
+        EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside" RENAME TO %1$I', place);
     END IF;
-    EXECUTE format('CREATE EXTENSION %I SCHEMA %I %s', extension, place, CASE WHEN cascades THEN 'CASCADE' END);
-    FOR one IN SELECT attrelid::regclass AS catalog, attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
-        WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'r' AND attname LIKE '%namespace'
-    LOOP
-        EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2', one.catalog, one.attname) USING tenants, empty;
-    END LOOP;
-    UPDATE pg_depend SET refobjid = tenants WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, empty);
-    EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside" RENAME TO %1$I', place);
 
     -- As with a trusted extension, the caller owns it but not its objects.
     FOR one IN UPDATE pg_extension SET extowner = owner WHERE oid <> ALL (earlier) RETURNING oid, extconfig LOOP
         INSERT INTO pg_shdepend SELECT oid, 'pg_extension'::regclass, one.oid, 0, 'pg_authid'::regclass, owner, 'o'
             FROM pg_database WHERE datname = current_database();
-        -- A restore fills these tables.
-        IF one.extconfig <> '{}' THEN
+        -- A restore fills these tables. Those of other extensions may tell the superuser what to run.
+        IF one.extconfig <> '{}' AND extension = 'postgis' THEN
             EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %I',
                 array_to_string(one.extconfig::regclass[], ', '), caller);
         END IF;
     END LOOP;
+    FOR one IN
+        SELECT CASE type WHEN 'function' THEN 'EXECUTE' ELSE 'USAGE' END AS privilege, replace(type, '-', ' ') AS type, identity
+        FROM pg_depend d JOIN pg_extension e ON (refclassid, refobjid) = ('pg_extension'::regclass, e.oid),
+            pg_identify_object(classid, objid, 0)
+        WHERE deptype = 'e' AND e.oid <> ALL (earlier)
+            AND (type IN ('schema', 'foreign-data wrapper') OR type = 'function' AND extension = 'amcheck')
+    LOOP
+        EXECUTE format('GRANT %s ON %s %s TO %I WITH GRANT OPTION', one.privilege, one.type, one.identity, caller);
+    END LOOP;
+    IF extension = 'pg_cron' THEN
+        -- Its scheduler queries this database as the superuser.
+        ALTER ROLE CURRENT_USER SET search_path = pg_catalog;
+    END IF;
     IF extension = 'pg_stat_statements' THEN
         EXECUTE (SELECT format('GRANT EXECUTE ON FUNCTION %s TO %I', oid::regprocedure, caller) FROM pg_proc p
             WHERE proname = 'pg_stat_statements_reset' AND pronamespace = tenants

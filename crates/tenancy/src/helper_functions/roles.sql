@@ -39,14 +39,14 @@ BEGIN
     IF shape !~ '^((create|alter|drop) (role|user|group) (?!mapping )|comment on role |(grant|revoke) (?!(.* )?on ))' THEN
         RAISE syntax_error USING MESSAGE = 'this is no statement about roles';
     END IF;
-    word := (SELECT rolname FROM pg_roles r WHERE rolname = ANY (names) AND {foreign} LIMIT 1);
+    word := (SELECT rolname FROM pg_roles r WHERE rolname = ANY (names) AND rolname <> ALL ('{{offered_roles}}') AND {foreign} LIMIT 1);
     IF word IS NOT NULL THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for role "%s"', word),
             DETAIL = 'The admin login manages only the roles of its logical server.';
     ELSIF names && '{superuser,createdb,createrole,createuser,replication,bypassrls}' THEN
         RAISE insufficient_privilege USING MESSAGE = 'permission denied to give a role such an attribute',
-            DETAIL = 'No role gets SUPERUSER, CREATEDB, CREATEROLE, REPLICATION or BYPASSRLS here.',
-            HINT = 'Create databases and roles as the admin login.';
+            DETAIL = 'No role gets SUPERUSER, CREATEROLE or REPLICATION here.',
+            HINT = 'Give CREATEDB and BYPASSRLS by a statement that is written out, not computed.';
     ELSIF shape ~ '^drop ' AND {admin_text} = ANY (names[3:])
         OR shape ~ '^alter ' AND names[3] = {admin_text} AND names[4:] && '{nologin,rename,connection,valid}' THEN
         RAISE insufficient_privilege USING MESSAGE = 'the admin login cannot be dropped, renamed or locked out';

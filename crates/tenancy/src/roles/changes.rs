@@ -1,6 +1,6 @@
 //! Tells the tenant's changes in a database from those that are due there. Pure.
 
-use super::held::{ATTRIBUTES, HeldRole, HeldRoles, SETTING};
+use super::held::{ATTRIBUTES, HeldRole, HeldRoles, SETTING, is_right};
 use super::steps::WantedRole;
 use quorate_model::roles::{MEMBER_OF, PASSWORD, RoleChange, RoleFields, ServerRoles};
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,9 @@ pub struct Baseline {
     pub version: u64,
     /// By oid.
     roles: BTreeMap<u32, KnownRole>,
+    /// See [`Baseline::note_rights`]. Since 0.9.
+    #[serde(default)]
+    has_rights: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +66,24 @@ impl Baseline {
     pub fn first(held: &HeldRoles, mentioned: &BTreeSet<String>) -> Baseline {
         let old = held.all.iter().filter(|role| !role.is_foreign);
         let old = old.filter(|role| role.name == held.admin || !mentioned.contains(&role.name));
-        Baseline { version: 0, roles: old.map(|role| (role.oid, KnownRole::of(None, role))).collect() }
+        Baseline {
+            version: 0,
+            roles: old.map(|role| (role.oid, KnownRole::of(None, role))).collect(),
+            has_rights: false,
+        }
+    }
+
+    /// The rights that an operator has given before the admin login could are no change, and stay in their database.
+    pub fn note_rights(&mut self, held: &HeldRoles, mentioned: &BTreeSet<String>) {
+        if std::mem::replace(&mut self.has_rights, true) {
+            return;
+        }
+        for role in held.all.iter().filter(|role| !role.is_foreign && !mentioned.contains(&role.name)) {
+            for (field, value) in role.fields.0.iter().filter(|(field, _)| is_right(field)) {
+                let known = self.roles.entry(role.oid).or_insert_with(|| KnownRole::of(None, role));
+                known.fields.0.insert(field.clone(), value.clone());
+            }
+        }
     }
 
     /// The role that stands for a known one now. One that was dropped and made again is still the same.

@@ -4,6 +4,7 @@ use crate::errors::{from_driver, from_json};
 use postgres_protocol::escape::escape_literal;
 use quorate_model::SqlError;
 use quorate_model::roles::{MEMBER_OF, RoleFields};
+use quorate_model::tenants::rights::OFFERED_ROLES;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -13,6 +14,8 @@ use tokio_postgres::Client;
 pub const ROLE_LENDER: &str = "quorate roles";
 /// The fields that every role has. The admin login's stay in their database; its password has its own way.
 pub const ATTRIBUTES: [&str; 7] = ["login", "inherit", "createrole", "limit", "password", "until", "comment"];
+/// The fields that a role has only while it has that right.
+pub const RIGHTS: [&str; 2] = ["createdb", "bypassrls"];
 /// With a setting's name behind it, the field that holds `=` and the value.
 pub const SETTING: &str = "set.";
 
@@ -43,11 +46,28 @@ pub fn foreign_role(admin: &str) -> String {
     format!(
         "(r.rolname <> {admin} AND (r.rolname ~ '^pg_' OR r.rolname IN ('quorate_rewind', '{ROLE_LENDER}') \
          OR EXISTS (SELECT FROM pg_roles strong WHERE strong.rolname <> {admin} \
-            AND CASE WHEN strong.rolsuper OR strong.rolreplication OR strong.rolbypassrls OR strong.rolcreatedb \
+            AND CASE WHEN strong.rolsuper OR strong.rolreplication \
                 OR strong.rolcreaterole AND current_setting('server_version_num')::int < 160000 \
                 OR strong.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files') \
             THEN pg_has_role(r.oid, strong.oid, 'MEMBER') END)))"
     )
+}
+
+/// Whether the field is a right that only a superuser could give before release 0.9.
+pub fn is_right(field: &str) -> bool {
+    RIGHTS.contains(&field)
+        || field.strip_prefix(MEMBER_OF).is_some_and(|group| OFFERED_ROLES.contains(&group))
+}
+
+/// Whether the admin login has this field in each database by itself.
+fn is_given_by_daemon(field: &str) -> bool {
+    ATTRIBUTES.contains(&field) || is_right(field) && field != "bypassrls"
+}
+
+impl HeldRole {
+    pub fn is_offered(&self) -> bool {
+        OFFERED_ROLES.contains(&self.name.as_str())
+    }
 }
 
 impl HeldRoles {
@@ -56,12 +76,12 @@ impl HeldRoles {
         let row = client.query_one(&sql, &[&admin]).await.map_err(from_driver)?;
         let mut all: Vec<HeldRole> =
             serde_json::from_str(row.try_get(0).map_err(from_driver)?).map_err(from_json)?;
-        let foreign = all.iter().filter(|role| role.is_foreign);
+        let foreign = all.iter().filter(|role| role.is_foreign && !role.is_offered());
         let foreign = BTreeSet::from_iter(foreign.map(|role| format!("{MEMBER_OF}{}", role.name)));
         for HeldRole { name, fields, .. } in &mut all {
-            fields.0.retain(|field, _| {
-                !foreign.contains(field) && (name != admin || !ATTRIBUTES.contains(&field.as_str()))
-            });
+            fields
+                .0
+                .retain(|field, _| !foreign.contains(field) && (name != admin || !is_given_by_daemon(field)));
         }
         Ok(HeldRoles { all, admin: admin.to_owned(), has_grantors: row.try_get(1).map_err(from_driver)? })
     }

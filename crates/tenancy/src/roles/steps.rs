@@ -43,8 +43,9 @@ pub enum StepKind {
 impl HeldRoles {
     pub fn steps_to(&self, wanted: &[WantedRole]) -> Vec<RoleStep> {
         // Each role that a tenant may be a member of afterwards, with its name now.
-        let mut names =
-            BTreeMap::from_iter(self.all.iter().filter(|role| !role.is_foreign).map(|r| (&r.name, &r.name)));
+        let mut names = BTreeMap::from_iter(
+            self.all.iter().filter(|role| !role.is_foreign || role.is_offered()).map(|r| (&r.name, &r.name)),
+        );
         let held_of = |role: &WantedRole| role.oid.and_then(|oid| self.with_oid(oid));
         for held in wanted.iter().filter_map(held_of) {
             names.remove(&held.name);
@@ -166,7 +167,7 @@ impl HeldRoles {
         let text = if value.is_empty() { "NULL".to_owned() } else { escape_literal(value) };
         let no = if value == "true" { "" } else { "NO" };
         Some(match field {
-            "login" | "inherit" => format!("ALTER ROLE {name} {no}{field}"),
+            "login" | "inherit" | "createdb" | "bypassrls" => format!("ALTER ROLE {name} {no}{field}"),
             "createrole" if self.has_grantors => format!("ALTER ROLE {name} {no}{field}"),
             "limit" => format!("ALTER ROLE {name} CONNECTION LIMIT {}", value.parse::<i32>().ok()?),
             "password" => format!("ALTER ROLE {name} PASSWORD {text}"),

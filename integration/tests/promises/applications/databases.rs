@@ -76,7 +76,6 @@ async fn refusals(cluster: &Cluster, session: &TestSession) -> anyhow::Result<()
         ("DROP DATABASE nothing", "3D000"),
         ("DROP DATABASE postgres", "42501"),
         ("SELECT 1; DROP DATABASE app", "25001"),
-        ("ALTER DATABASE app SET synchronous_commit = off", "0A000"),
     ] {
         refused(session, statement, code).await?;
     }
@@ -92,7 +91,12 @@ async fn refusals(cluster: &Cluster, session: &TestSession) -> anyhow::Result<()
     refused(session, "CREATE DATABASE x", "53400").await?;
     admin.rows("ALTER SERVER demo RESET max_databases").await?;
     session.run("DO $$ BEGIN REVOKE CONNECT ON DATABASE app FROM PUBLIC; END $$").await?;
-    ensure!(session.take_notices().iter().any(|told| told.message().contains("had no effect")));
+    let may_connect = "SELECT has_database_privilege('public', 'app', 'CONNECT')";
+    let (app, limit) = (cluster.nodes()[0].app().session().await?, quorate_integration::cluster::HEAL_LIMIT);
+    quorate_integration::wait::until("it takes effect there", limit, async || {
+        Ok(expect(&app, may_connect, "f").await)
+    })
+    .await?;
     expect(session, LIST, "Shop demo, app demo, postgres demo").await
 }
 

@@ -93,7 +93,7 @@ pub async fn role_is_confined(port: &Endpoint) -> anyhow::Result<()> {
         "SELECT pg_ls_dir('.')",
         "SELECT lo_import('PG_VERSION')",
         "COPY (SELECT 1) TO PROGRAM 'true'",
-        "SELECT rolpassword FROM pg_authid",
+        "UPDATE pg_authid SET rolsuper = true",
         "GRANT pg_execute_server_program TO CURRENT_USER",
         "CREATE ROLE climber SUPERUSER",
         "CREATE ROLE climber REPLICATION",

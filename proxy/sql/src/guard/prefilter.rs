@@ -4,7 +4,7 @@
 //! Gonnet, "A New Approach to Text Searching", 1992). Only texts that match get the full search.
 
 /// Every pattern contains one of these, ignoring case.
-const FRAGMENTS: [&[u8; 3]; 6] = [b"mmi", b"llb", b"bor", b"epa", b"end", b"t_c"];
+const FRAGMENTS: [&[u8; 3]; 9] = [b"mmi", b"llb", b"bor", b"epa", b"end", b"t_c", b"g_d", b"^pg", b"riz"];
 
 /// For each byte, the positions it matches: three bits per fragment, then two for a semicolon followed by a
 /// non-zero byte.
@@ -21,20 +21,20 @@ const PLACES: [u32; 256] = {
         }
         fragment += 1;
     }
-    places[b';' as usize] |= 1 << 18;
+    places[b';' as usize] |= 1 << 27;
     let mut byte = 1;
     while byte < 256 {
-        places[byte] |= 1 << 19;
+        places[byte] |= 1 << 28;
         byte += 1;
     }
     places
 };
 
 /// The first position of each fragment and the semicolon.
-const FIRST: u32 = 0o111111 | 1 << 18;
+const FIRST: u32 = 0o111_111_111 | 1 << 27;
 /// The last position of each fragment.
-const LAST: u32 = 0o444444;
-const GOES_ON: u32 = 1 << 19;
+const LAST: u32 = 0o444_444_444;
+const GOES_ON: u32 = 1 << 28;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrefilterResult {

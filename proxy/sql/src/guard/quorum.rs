@@ -14,29 +14,59 @@ pub fn is_safe(value: &[u8]) -> bool {
     SAFE.iter().any(|safe| value.eq_ignore_ascii_case(safe))
 }
 
+/// For each place that weakens commits, its value, if that is plainly written and surely no data.
+type Weakenings<'a> = Vec<Option<&'a [u8]>>;
+
 /// Whether a statement in the text weakens `synchronous_commit`.
 pub fn turns_off(text: &[u8]) -> bool {
-    looks_into(text, false, 0)
+    let mut found = Vec::new();
+    look_into(text, Within::Statements, 0, &mut found);
+    !found.is_empty()
 }
 
-/// `body`: the text is a function body, where a statement may begin anywhere.
-fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
-    let mut tokens = GuardTokens::of(text);
-    let mut first: &[u8] = b"";
-    let mut before: &[u8] = b"";
+/// The text with `on` in the place of each weak value. `None` if it has none, or one that cannot be replaced.
+pub fn keeping_quorum(text: &[u8]) -> Option<Vec<u8>> {
+    let (mut found, mut out, mut copied) = (Vec::new(), Vec::new(), 0);
+    look_into(text, Within::Statements, 0, &mut found);
+    for value in found {
+        let at = value?.as_ptr().addr() - text.as_ptr().addr();
+        out.extend([text.get(copied..at)?, b"on"].concat());
+        copied = at + value?.len();
+    }
+    (copied > 0).then(|| [&out, &text[copied..]].concat())
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Within {
+    Statements,
+    /// A function body, where a statement may begin anywhere.
+    Code,
+    /// A literal of another CREATE.
+    PerhapsCode,
+}
+
+fn look_into<'a>(text: &'a [u8], within: Within, depth: u8, found: &mut Weakenings<'a>) {
+    let (mut tokens, body) = (GuardTokens::of(text), within != Within::Statements);
+    let (mut first, mut before): (&[u8], &[u8]) = (b"", b"");
+    let (mut is_routine, mut updates) = (false, false);
     while let Some(token) = tokens.next() {
         let word = match token {
             GuardToken::Semicolon => {
-                (first, before) = (b"", b"");
+                (first, before, is_routine, updates) = (b"", b"", false, false);
                 continue;
             }
             GuardToken::Word(word) => word,
             // Only executed literals count: a function body, and the argument of EXECUTE in it.
-            GuardToken::Literal(inner) => {
-                let is_body = is_one_of(first, &[b"do", b"create"]) && !body;
-                let is_executed = body && is_one_of(before, &[b"execute"]);
-                if (is_body || is_executed) && depth < MAX_DEPTH && looks_into(inner, true, depth + 1) {
-                    return true;
+            GuardToken::Literal(inner) if depth < MAX_DEPTH => {
+                if body && is_one_of(before, &[b"execute"]) {
+                    look_into(inner, within, depth + 1, found);
+                } else if !body && is_one_of(first, &[b"do", b"create"]) {
+                    look_into(
+                        inner,
+                        if is_routine { Within::Code } else { Within::PerhapsCode },
+                        depth + 1,
+                        found,
+                    );
                 }
                 continue;
             }
@@ -45,46 +75,64 @@ fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
         if first.is_empty() {
             first = word;
         }
+        is_routine |= is_one_of(word, &[b"do", b"function", b"procedure"]);
+        // A column may have the setting's name.
+        updates |= is_one_of(word, &[b"update"]);
         let may_set = body || std::ptr::eq(first, word) || is_one_of(first, &[b"alter", b"create"]);
-        if may_set && is_one_of(word, &[b"set"]) && sets_weakly(GuardTokens::of(tokens.rest())) {
-            return true;
-        }
-        if is_one_of(word, &[b"set_config"]) && configures_weakly(GuardTokens::of(tokens.rest())) {
-            return true;
-        }
+        let rest = GuardTokens::of(tokens.rest());
+        let value = match () {
+            () if may_set && is_one_of(word, &[b"set"]) => {
+                value_of_set(rest).map(|value| value.filter(|_| !updates))
+            }
+            () if is_one_of(word, &[b"set_config"]) => value_of_call(rest),
+            () => None,
+        };
+        let weak = value.filter(|value| !value.is_some_and(is_safe));
+        let is_plain = |value: &&[u8]| {
+            within != Within::PerhapsCode
+                && is_one_of(value, &[b"off", b"local", b"remote_write", b"false", b"no", b"0"])
+        };
+        found.extend(weak.map(|value| value.filter(is_plain)));
         before = word;
     }
-    false
 }
 
 fn is_one_of(word: &[u8], words: &[&[u8]]) -> bool {
     words.iter().any(|one| word.eq_ignore_ascii_case(one))
 }
 
-/// Whether the tokens after SET assign an unsafe value.
-fn sets_weakly(mut tokens: GuardTokens<'_>) -> bool {
+/// What the tokens after SET assign to `synchronous_commit`. The inner `None`: it is no word or plain literal.
+fn value_of_set(mut tokens: GuardTokens<'_>) -> Option<Option<&[u8]>> {
     let mut next = tokens.next();
     if matches!(next, Some(GuardToken::Word(word)) if is_one_of(word, &[b"session", b"local"])) {
         next = tokens.next();
     }
     if !matches!(next, Some(GuardToken::Word(name)) if name.eq_ignore_ascii_case(NAME)) {
-        return false;
+        return None;
     }
     match tokens.next() {
         Some(GuardToken::Other(b'=')) => {}
         Some(GuardToken::Word(to)) if is_one_of(to, &[b"to"]) => {}
         // FROM CURRENT, or no statement at all.
-        _ => return false,
+        _ => return None,
     }
-    !matches!(tokens.next(), Some(GuardToken::Word(value) | GuardToken::Literal(value)) if is_safe(value))
+    tokens.skip_space();
+    let rest = tokens.rest();
+    Some(match tokens.next() {
+        Some(GuardToken::Word(value) | GuardToken::Literal(value)) => Some(value),
+        Some(GuardToken::Other(b'0' | b'1')) if !rest.get(1).is_some_and(u8::is_ascii_digit) => {
+            Some(&rest[..1])
+        }
+        _ => None,
+    })
 }
 
-/// Whether the arguments of `set_config` assign an unsafe or non-literal value.
-fn configures_weakly(mut tokens: GuardTokens<'_>) -> bool {
+/// The same for the arguments of `set_config`.
+fn value_of_call(mut tokens: GuardTokens<'_>) -> Option<Option<&[u8]>> {
     let names = tokens.next() == Some(GuardToken::Other(b'('))
         && matches!(tokens.next(), Some(GuardToken::Literal(name)) if name.eq_ignore_ascii_case(NAME))
         && tokens.next() == Some(GuardToken::Other(b','));
-    names && !matches!(tokens.next(), Some(GuardToken::Literal(value)) if is_safe(value))
+    names.then(|| if let Some(GuardToken::Literal(value)) = tokens.next() { Some(value) } else { None })
 }
 
 #[cfg(test)]

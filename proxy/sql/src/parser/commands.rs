@@ -84,6 +84,9 @@ impl EffectParser<'_> {
         let effects = self.effects();
         let s = &mut *self.statements;
         s.reading.effects = s.reading.effects.with(effects);
+        if s.mode.body && s.current.may_write() {
+            s.reading.effects = s.reading.effects.with(Effects::WRITES);
+        }
         if !s.named.is_empty() {
             self.follow_names(effects);
         }
@@ -106,7 +109,7 @@ impl EffectParser<'_> {
             {
                 return now.any;
             }
-            WordClass::Harmless | WordClass::Begin => return Effects::NONE,
+            WordClass::Harmless | WordClass::Notify | WordClass::Begin => return Effects::NONE,
             WordClass::End | WordClass::Finish | WordClass::Do => return now.any,
             WordClass::Query
             | WordClass::Relation
@@ -138,7 +141,7 @@ impl EffectParser<'_> {
         }
         // The statement is DDL.
         let mentioned = now.any.with(now.insert).with(now.update);
-        let made_of = if now.derived { mentioned } else { now.any };
+        let made_of = if now.derived { mentioned } else { now.any }.without(Effects::WRITES);
         let defining = catalog.map_or(Effects::UNKNOWN, |c| c.defining);
         defining.with(match now.command {
             // An extension's script is assumed not to run LOAD or `setseed`.

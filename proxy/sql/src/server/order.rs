@@ -24,6 +24,17 @@ pub enum DatabaseStatement {
         name: String,
         to: Option<String>,
     },
+    /// `ALTER DATABASE` with `ALLOW_CONNECTIONS`, and the statement with its other options.
+    AllowConnections {
+        name: String,
+        allows: bool,
+        rest: String,
+    },
+    /// A query that signals the sessions of that database.
+    Signal {
+        name: String,
+        query: String,
+    },
     /// For each database, a statement that only its own instance can run.
     Within(Vec<(String, String)>),
 }
@@ -65,6 +76,20 @@ pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
 
 pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
     let whole = *cursor;
+    if cursor.accept("select|with") {
+        while !cursor.accept("usesysid < > 1 0") {
+            cursor.take()?;
+        }
+        while !cursor.accept("datname =") {
+            cursor.take()?;
+        }
+        let name = cursor.value()?;
+        cursor.0 = &[];
+        return Some(DatabaseStatement::Signal {
+            name,
+            query: String::from_utf8_lossy(&text[span(whole.0)]).into_owned(),
+        });
+    }
     if cursor.accept("create database") {
         return read_create(cursor);
     }
@@ -83,6 +108,21 @@ pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseSta
             return Some(DatabaseStatement::Owner {
                 name,
                 to: if is_me { None } else { Some(cursor.name()?) },
+            });
+        }
+        let is_setting = cursor.0.first().is_some_and(|first| first.is("set|reset"));
+        if let Some(at) =
+            cursor.0.iter().position(|piece| piece.is("allow_connections")).filter(|_| !is_setting)
+        {
+            let before = span(&whole.0[..whole.0.len() - cursor.0.len() + at]);
+            cursor.0 = &cursor.0[at + 1..];
+            cursor.accept("=");
+            let allows = is_true(&cursor.value()?);
+            let rest = [&text[before], b" ", &text[span(std::mem::take(&mut cursor.0))]].concat();
+            return Some(DatabaseStatement::AllowConnections {
+                name,
+                allows,
+                rest: String::from_utf8_lossy(&rest).into_owned(),
             });
         }
         *cursor = whole;
@@ -118,4 +158,9 @@ fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
         }
     }
     Some(DatabaseStatement::Create { name, options })
+}
+
+/// Of an option's value.
+pub fn is_true(value: &str) -> bool {
+    ["true", "on", "1"].iter().any(|word| value.eq_ignore_ascii_case(word))
 }

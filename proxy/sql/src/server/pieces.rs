@@ -88,3 +88,20 @@ impl<'a> PieceCursor<'_, 'a> {
         self.0.is_empty()
     }
 }
+
+/// Without comments and dollar quotes, which the daemon's function for roles does not read.
+pub fn plain_text(statement: &[Piece<'_>]) -> Vec<u8> {
+    let (mut out, mut end) = (Vec::new(), span(statement).start);
+    for piece in statement {
+        out.extend((piece.at > end).then_some(b' '));
+        match piece.token {
+            GuardToken::Literal(body) if piece.raw.starts_with(b"$") => {
+                let parts = Vec::from_iter(body.split(|byte| *byte == b'\''));
+                out.extend([b"'", &parts.join(&b"''"[..])[..], b"'"].concat());
+            }
+            _ => out.extend(piece.raw),
+        }
+        end = piece.at + piece.raw.len();
+    }
+    out
+}

@@ -1,8 +1,12 @@
 //! Finds the statements that concern the logical server in a text, and replaces those that PostgreSQL cannot carry out.
 
+use super::catalog_queries;
 use super::order::{self, DatabaseStatement};
-use super::pieces::{Piece, PieceCursor, pieces, span};
-use crate::guard::GuardToken;
+use super::pieces::{Piece, PieceCursor, pieces, plain_text, span};
+use super::rights::{self, BlockStep};
+use super::terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
+use super::values::literal;
+use crate::guard::{GuardToken, keeping_quorum};
 
 /// Runs a statement about roles for the admin login, on PostgreSQL 15. Dumps and most tools pass its schema over.
 pub const ROLE_FUNCTION: &str = "information_schema.quorate_roles";
@@ -22,9 +26,14 @@ pub const OFFERED_EXTENSIONS: [&str; 11] = [
     "postgis",
     "vector",
 ];
-/// With the session's mark behind it, the message of a block's notice. Its detail is the command tag, and its hint an
-/// order's text in hexadecimal. A block's own errors name it as their table.
-pub const NOTICE_PREFIX: &str = "quorate ";
+/// Those of PostgreSQL's own that any role with `CREATE` on the database may create.
+#[rustfmt::skip]
+pub const TRUSTED_EXTENSIONS: [&str; 23] = [
+    "btree_gin", "btree_gist", "citext", "cube", "dict_int", "fuzzystrmatch", "hstore", "intarray", "isn", "lo", "ltree",
+    "pg_trgm", "pgcrypto", "plperl", "plpgsql", "pltcl", "seg", "tablefunc", "tcn", "tsm_system_rows", "tsm_system_time",
+    "unaccent", "uuid-ossp",
+];
+
 pub const BY_ITSELF: &str = "Send a statement about another database by itself, outside a transaction.";
 /// Longer statements stay as they are.
 const MAX_STATEMENT_BYTES: usize = 64 * 1024;
@@ -38,6 +47,8 @@ pub struct RewriteContext<'a> {
     pub mark: u64,
     /// A node with a copy that lacks this extension.
     pub node_without: &'a dyn Fn(&str) -> Option<String>,
+    /// `None` until the database has the functions of release 0.9.
+    pub helpers: Option<RewriteHelpers>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -48,9 +59,13 @@ pub struct ServerRewrite {
     pub mentioned: Vec<String>,
     /// A `DO` block may change roles, extensions or databases.
     pub has_block: bool,
+    /// It changes the session's own database, which the server's others list.
+    pub changes_database: bool,
+    pub notices: Vec<RewriteNotice>,
 }
 
-/// A quick test for every statement of a client. `is_single`: the protocol allows only one.
+/// A quick test for every statement of a client, beside [`crate::guard::TextFlags::CONCERNS_SERVER`].
+/// `is_single`: the protocol allows only one.
 #[inline]
 pub fn may_concern_server(text: &[u8], is_single: bool) -> bool {
     // SELECT, INSERT, UPDATE, WITH and BEGIN.
@@ -64,9 +79,9 @@ pub fn may_concern_server(text: &[u8], is_single: bool) -> bool {
 
 fn begins_statement<'a>(mut pieces: impl Iterator<Item = Piece<'a>>) -> bool {
     pieces.next().is_some_and(|first| {
-        let of = "database|role|user|group|extension";
-        first.is("grant|revoke|comment|do")
-            || first.is("create|alter|drop") && pieces.next().is_some_and(|second| second.is(of))
+        let of = "database|role|user|group|extension|event|publication";
+        first.is("grant|revoke|comment|do|alter")
+            || first.is("create|drop") && pieces.next().is_some_and(|second| second.is(of))
     })
 }
 
@@ -77,13 +92,22 @@ fn has_such_statement(text: &[u8]) -> bool {
     begins_statement(pieces(text)) || starts.any(|start| begins_statement(pieces(&text[start..])))
 }
 
+/// Only replaces the values that would turn the quorum wait off.
+pub fn keep_quorum(text: &[u8]) -> ServerRewrite {
+    let text = keeping_quorum(text).filter(|_| !is_ambiguous(text, &Vec::from_iter(pieces(text))));
+    let notices = Vec::from_iter(text.is_some().then_some(RewriteNotice::CommitsStaySynchronous));
+    ServerRewrite { text, notices, ..ServerRewrite::default() }
+}
+
 pub fn rewrite(text: &[u8], context: &RewriteContext<'_>) -> ServerRewrite {
+    let mut found = keep_quorum(text);
+    let safe = found.text.take();
+    let text = safe.as_deref().unwrap_or(text);
     let is_free = |tag: &String| !text.windows(tag.len()).any(|window| window == tag.as_bytes());
     let tag = (0..64).map(|number| format!("$q{number}")).find(is_free);
-    let mut rewriter =
-        Rewriter { context, tag: tag.clone().unwrap_or_default(), found: ServerRewrite::default() };
+    let mut rewriter = Rewriter { context, tag: tag.clone().unwrap_or_default(), found };
     let text = rewriter.statements(text, false).filter(|_| tag.is_some());
-    ServerRewrite { text, ..rewriter.found }
+    ServerRewrite { text: text.or(safe), ..rewriter.found }
 }
 
 /// Whether the text is exactly what [`rewrite`] makes of one `DROP DATABASE`. Such a block writes nothing.
@@ -101,6 +125,7 @@ pub fn is_rewritten_drop(text: &[u8]) -> bool {
             lends_roles: false,
             mark: mark.parse().ok()?,
             node_without: &|_| None,
+            helpers: None,
         };
         let is_drop = matches!(DatabaseStatement::parse(order), Ok(DatabaseStatement::Drop { .. }));
         Some(is_drop && rewrite(order.as_bytes(), &context).text? == text.as_bytes())
@@ -149,6 +174,10 @@ fn role_tag(statement: &[Piece<'_>]) -> Option<&'static str> {
     }
 }
 
+const UNREAD_CREATION: &[u8] =
+    b"DO $$BEGIN RAISE feature_not_supported USING MESSAGE = 'this CREATE DATABASE cannot be \
+    read safely', HINT = 'Send it without backslashes and long comments.'; END$$";
+
 impl Rewriter<'_> {
     /// `is_code`: the text is the body of a `DO` block.
     fn statements(&mut self, text: &[u8], is_code: bool) -> Option<Vec<u8>> {
@@ -172,14 +201,29 @@ impl Rewriter<'_> {
                 copied = span(statement).end;
             }
         }
-        (copied > 0 && !is_ambiguous(text, &all)).then(|| [&out, &text[copied..]].concat())
+        let rewritten = (copied > 0 && !is_ambiguous(text, &all)).then(|| [&out, &text[copied..]].concat());
+        // With CREATEDB, PostgreSQL would make a database inside this instance, which nobody could reach.
+        let first = all.iter().position(|piece| !piece.is(";")).map_or(&[][..], |at| &all[at..]);
+        let creates = !is_code && PieceCursor(first).accept("create database");
+        rewritten.or_else(|| creates.then(|| UNREAD_CREATION.to_vec()))
     }
 
     fn statement(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
         if statement.first()?.is("do") {
             return self.block(text, statement);
         }
-        if let Some(tag) = order::tag_of(statement).filter(|_| !self.stays_here(text, statement)) {
+        if let Some(helpers) = &self.context.helpers
+            && let Some(query) = catalog_queries::rewrite(
+                text,
+                statement,
+                (helpers, self.context.mark),
+                &mut self.found.notices,
+            )
+        {
+            return Some(query);
+        }
+        let of_database = order::tag_of(statement);
+        if let Some(tag) = of_database.filter(|_| !self.stays_here(text, statement)) {
             let order = self.quoted(&text[span(statement)], 'a');
             let checks = format!(
                 "IF current_user <> session_user THEN RAISE insufficient_privilege USING \
@@ -196,18 +240,27 @@ impl Rewriter<'_> {
                 [b"pg_catalog.encode(pg_catalog.convert_to(", &order[..], b", 'UTF8'), 'hex')"].concat();
             // PostgreSQL refuses the COMMIT within a transaction block, as it would the statement. In a batch it would
             // commit what came before, hence the last check.
-            return Some(self.announcing(checks.as_bytes(), tag, &hint, "COMMIT;"));
+            return Some(self.block_of(&[checks.as_bytes(), &self.announcement(tag, &hint), b"COMMIT"]));
         }
+        self.found.changes_database |= of_database.is_some();
         // Outside a block, EXECUTE runs a prepared statement.
         let (code, tag) = self.step(text, Some(statement).filter(|all| !all[0].is("execute"))?)?;
-        Some(self.announcing(&code, tag, b"''", ""))
+        // It is announced first, so that its errors are known as the block's.
+        Some(self.block_of(&[&self.announcement(&tag, b"''"), &code]))
     }
 
-    fn announcing(&self, code: &[u8], tag: &str, hint: &[u8], last: &str) -> Vec<u8> {
-        let mark = self.context.mark;
-        let raise =
-            format!("; RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}{mark}', DETAIL = '{tag}', HINT = ");
-        let body = [b"BEGIN ", code, raise.as_bytes(), hint, b"; ", last.as_bytes(), b" END"].concat();
+    fn announcement(&self, tag: &str, hint: &[u8]) -> Vec<u8> {
+        let (mark, tag) = (self.context.mark, tag.replace('\'', ""));
+        [
+            format!("RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}{mark}', DETAIL = '{tag}', HINT = ")
+                .as_bytes(),
+            hint,
+        ]
+        .concat()
+    }
+
+    fn block_of(&self, statements: &[&[u8]]) -> Vec<u8> {
+        let body = [b"BEGIN ", &statements.join(&b"; "[..])[..], b"; END"].concat();
         [b"DO ", &self.quoted(&body, 'b')[..]].concat()
     }
 
@@ -245,8 +298,34 @@ impl Rewriter<'_> {
         Some([&text[whole.start..start], &code, text.get(start + body.len()..whole.end)?].concat())
     }
 
-    /// The PL/pgSQL that stands for a statement about roles or extensions, and its command tag.
-    fn step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<(Vec<u8>, &'static str)> {
+    /// The PL/pgSQL that stands for a statement about roles, extensions or what else takes the daemon's help.
+    fn step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<BlockStep> {
+        let (own, user) = (&text[span(statement)], self.context.user);
+        let Some(helpers) = self.context.helpers.as_ref().filter(|helpers| helpers.is_admin) else {
+            return self.role_step(text, statement).map(|(code, tag)| (code, tag.to_owned()));
+        };
+        let Some(tag) = role_tag(statement).or(order::tag_of(statement)) else {
+            let of_others = || self.role_step(text, statement).map(|(code, tag)| (code, tag.to_owned()));
+            return rights::step(own, statement, user).or_else(of_others);
+        };
+        let code = match rights::split_role_statement(statement, user, helpers.has_grantors) {
+            Some(rights::RoleStatement { kept, rest }) => {
+                let first = match self.role_step(text, &kept) {
+                    Some((code, _)) => code,
+                    None if kept.is_empty() => b"NULL".to_vec(),
+                    None => plain_text(&kept),
+                };
+                [&first, &b"; "[..], rest.as_bytes(), b"NULL"].concat()
+            }
+            None => {
+                let code = self.role_step(text, statement).map(|(code, _)| code);
+                rights::with_setting(code.as_deref().unwrap_or(own), statement).or(code)?
+            }
+        };
+        Some((code, tag.to_owned()))
+    }
+
+    fn role_step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<(Vec<u8>, &'static str)> {
         let mut cursor = PieceCursor(statement);
         if cursor.accept("create|alter extension") {
             return self.extension(cursor, statement[0].is("create"));
@@ -294,9 +373,6 @@ impl Rewriter<'_> {
     fn extension(&self, mut cursor: PieceCursor<'_, '_>, creates: bool) -> Option<(Vec<u8>, &'static str)> {
         let may_exist = cursor.accept("if not exists");
         let name = cursor.name()?;
-        let literal = |text: &str| {
-            format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''").replace('$', r"\x24"))
-        };
         let (mut schema, mut version, mut cascades) =
             ("pg_catalog.current_schema()".to_owned(), "NULL".to_owned(), false);
         if !creates && !cursor.accept("update") {
@@ -310,6 +386,7 @@ impl Rewriter<'_> {
                 () => cascades = cursor.accept("cascade").then_some(true)?,
             }
         }
+        let allowed = self.context.helpers.as_ref().map(|helpers| &helpers.extensions);
         let mut code = match (self.context.node_without)(&name) {
             Some(node) => format!(
                 "RAISE feature_not_supported USING TABLE = '{NOTICE_PREFIX}', MESSAGE = {}, \
@@ -317,9 +394,12 @@ impl Rewriter<'_> {
                      HINT = 'Ask the operator to install its package on all nodes.'",
                 literal(&format!("extension \"{name}\" is not available on node {node}"))
             ),
-            None if OFFERED_EXTENSIONS.contains(&name.as_str()) => {
+            None if OFFERED_EXTENSIONS.contains(&name.as_str())
+                || allowed.is_some_and(|all| all.contains(&name)) =>
+            {
+                let name = literal(&name);
                 format!(
-                    "PERFORM {EXTENSION_FUNCTION}({creates}, '{name}', {schema}, {version}, {cascades}, current_user)"
+                    "PERFORM {EXTENSION_FUNCTION}({creates}, {name}, {schema}, {version}, {cascades}, current_user)"
                 )
             }
             None => return None,
@@ -334,21 +414,4 @@ impl Rewriter<'_> {
         }
         Some((code.into_bytes(), if creates { "CREATE EXTENSION" } else { "ALTER EXTENSION" }))
     }
-}
-
-/// Without comments and dollar quotes, which [`ROLE_FUNCTION`] does not read.
-fn plain_text(statement: &[Piece<'_>]) -> Vec<u8> {
-    let (mut out, mut end) = (Vec::new(), span(statement).start);
-    for piece in statement {
-        out.extend((piece.at > end).then_some(b' '));
-        match piece.token {
-            GuardToken::Literal(body) if piece.raw.starts_with(b"$") => {
-                let parts = Vec::from_iter(body.split(|byte| *byte == b'\''));
-                out.extend([b"'", &parts.join(&b"''"[..])[..], b"'"].concat());
-            }
-            _ => out.extend(piece.raw),
-        }
-        end = piece.at + piece.raw.len();
-    }
-    out
 }

@@ -6,8 +6,14 @@ use proptest::prelude::*;
 
 fn rewritten(text: &str, lends_roles: bool) -> Option<String> {
     let node_without = |name: &str| (name == "hstore").then(|| "n3".to_owned());
-    let context =
-        RewriteContext { database: "app", user: "demo", lends_roles, mark: 7, node_without: &node_without };
+    let context = RewriteContext {
+        database: "app",
+        user: "demo",
+        lends_roles,
+        mark: 7,
+        node_without: &node_without,
+        helpers: None,
+    };
     let text = rewrite(text.as_bytes(), &context).text?;
     Some(String::from_utf8(text).unwrap())
 }
@@ -165,8 +171,14 @@ proptest! {
 #[test]
 fn a_database_can_be_dropped_at_a_quota_but_no_other_block_passes_for_that() {
     use crate::access::{Access, DataAccess};
-    let context =
-        RewriteContext { database: "a", user: "u", lends_roles: true, mark: 7, node_without: &|_| None };
+    let context = RewriteContext {
+        database: "a",
+        user: "u",
+        lends_roles: true,
+        mark: 7,
+        node_without: &|_| None,
+        helpers: Some(RewriteHelpers { is_admin: true, ..Default::default() }),
+    };
     let rewritten = |text: &str| {
         String::from_utf8_lossy(&rewrite(text.as_bytes(), &context).text.unwrap_or_default()).into_owned()
     };

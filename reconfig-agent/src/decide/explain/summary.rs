@@ -20,6 +20,9 @@ pub(super) fn summarise(
             lines.push(format!("if the primary were lost now, {} would take over", question.name(best)));
         }
         (true, Some(best)) => lines.push(format!("{} can take over", question.name(best))),
+        _ if database.current.is_single() => {
+            lines.push(format!("it has {}", quorate_model::configuration::SINGLE_COPY))
+        }
         (true, None) if database.is_read_only() => {
             lines.push("it is read-only until a second copy exists; nobody else can take over".to_owned());
         }
@@ -64,7 +67,7 @@ fn can_recover_without_voters(question: &FailoverQuery<'_>) -> bool {
     let responds = |voter| question.reports.get(voter).is_some_and(|report| report.run.is_responsive());
     matches!(database.phase, Phase::Promoting { .. })
         && question.map.supports(Feature::RecoveryWhilePromoting)
-        && !database.is_read_only()
+        && !database.current.is_lone()
         && !database.current.voters.iter().any(responds)
 }
 

@@ -1,0 +1,90 @@
+//! Moves a session that listens, and tells it if it may have missed a notification. The gates do the rest.
+
+use super::{ClientSession, Flow};
+use crate::codec::gate_message::StreamEnd;
+use crate::rpc::{ProxyRequest, ProxyResponse};
+use quorate_model::settings::MISSED_NOTIFICATIONS;
+use quorate_model::{NodeId, SettingOwner, SqlError};
+use std::sync::Arc;
+
+#[derive(Clone, Copy, Debug)]
+pub struct ListenerMove {
+    /// The gates of all copies were told to wait for it.
+    is_announced: bool,
+    /// It has got every notification of the former primary.
+    has_all: bool,
+}
+
+impl ClientSession {
+    pub(super) fn listens(&self) -> bool {
+        !self.relay.tracker.state().known().channels.is_empty()
+    }
+
+    pub(super) fn is_announced(&self) -> bool {
+        self.listening.is_some_and(|listening| listening.is_announced)
+    }
+
+    /// Returns whether the session is announced.
+    pub(super) fn note_lost_listener(&mut self, end: StreamEnd) -> bool {
+        if !self.listens() {
+            return false;
+        }
+        let is_announced = matches!(end, StreamEnd::Released | StreamEnd::Cut)
+            && !self.shared.is_paused(&self.target)
+            && self.has_applications_feature();
+        self.listening =
+            Some(ListenerMove { is_announced, has_all: is_announced && end == StreamEnd::Released });
+        if is_announced {
+            self.tell_copies(
+                ProxyRequest::ListenerLeft { database: self.target.database, listener: self._entry.id },
+                None,
+            );
+        }
+        is_announced
+    }
+
+    /// Does not wait, since a node may be down.
+    fn tell_copies(&self, news: ProxyRequest, but: Option<NodeId>) {
+        let map = self.shared.map.borrow();
+        let replicas = map
+            .databases
+            .get(&self.target.database)
+            .into_iter()
+            .flat_map(|database| database.replicas.values());
+        for node in replicas.map(|replica| replica.node).filter(|node| Some(*node) != but) {
+            let (shared, news) = (Arc::clone(&self.shared), news.clone());
+            tokio::spawn(async move { shared.ask(node, news).await });
+        }
+    }
+
+    /// Called once the next backend listens, so that what the client then reads is complete.
+    pub(super) async fn listens_again(&mut self) -> Flow {
+        let Some(ListenerMove { is_announced, has_all }) = self.listening.take() else {
+            return Flow::Continue;
+        };
+        if is_announced {
+            let news =
+                ProxyRequest::ListenerIsBack { database: self.target.database, listener: self._entry.id };
+            self.tell_copies(news.clone(), Some(self.primary.node));
+            if matches!(self.shared.ask(self.primary.node, news).await, Ok(ProxyResponse::Done)) && has_all {
+                return Flow::Continue;
+            }
+        }
+        let missed = SqlError::warning("notifications may have been missed")
+            .detail("The session has lost its server, and did not listen for a moment.");
+        let disconnects = {
+            let map = self.shared.map.borrow();
+            let database = map.databases.get(&self.target.database);
+            database.is_some_and(|of| {
+                map.setting(SettingOwner::Database(of), &MISSED_NOTIFICATIONS).text == "disconnect"
+            })
+        };
+        if disconnects {
+            let error = SqlError { code: SqlError::SHUTDOWN.into(), ..missed };
+            self.fatal(error.fatal().hint("Connect and listen again, then read what they stand for.")).await;
+            return Flow::End;
+        }
+        self.relay.down.insert(&missed.hint("It listens again. Read what they stand for.").bytes());
+        Flow::Continue
+    }
+}
