@@ -41,7 +41,7 @@ pub struct ClientArgs {
     /// Verify the certificate and host name of --url against the authorities in this file. Without it, the
     /// connection is encrypted, but the server is not verified, unless --url ends in ?channel_binding=require.
     #[arg(long, env = "QUORATE_CA_FILE", value_name = "FILE")]
-    ca_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     #[command(flatten)]
     pub common: CommonArgs,
 }

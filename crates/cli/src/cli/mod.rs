@@ -12,6 +12,7 @@ mod init;
 mod join;
 mod machine;
 mod manual;
+mod migrate;
 mod node;
 mod orders;
 mod output;
@@ -104,6 +105,10 @@ pub enum CliCommand {
     Server(admin::ServerArgs),
     #[command(about = about("SHOW USAGE"))]
     Usage(admin::UsageArgs),
+    /// Bring a whole PostgreSQL into a logical server: roles with passwords, and databases with all that is in them.
+    Import(migrate::ImportArgs),
+    /// Write a logical server, with its roles and their passwords, as a script for any PostgreSQL.
+    Export(migrate::ExportArgs),
     /// Run statements of the admin port; "SHOW HELP" lists them.
     Admin(admin::AdminArgs),
     /// Tell whether this machine's node serves, in one line and by the exit status.
@@ -181,6 +186,8 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Availability(args) => block_on(admin::availability(args)),
         CliCommand::Server(args) => block_on(admin::server(args)),
         CliCommand::Usage(args) => block_on(admin::usage(args)),
+        CliCommand::Import(args) => block_on(migrate::import(args)),
+        CliCommand::Export(args) => block_on(migrate::export(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),
         CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),

@@ -1,0 +1,89 @@
+//! `quorate export`: `pg_dumpall` of a logical server, for an operator who does not know its passwords.
+
+use super::findings::some_of;
+use super::login::ProgramLogin;
+use super::programs::{ClientPrograms, LongStep, ProgramArgs, ProgramEvent, run};
+use super::reader::with_reader;
+use super::target::{TargetArgs, TargetServer};
+use crate::cli::output::say;
+use anyhow::Context;
+use clap::Args;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+pub struct ExportArgs {
+    /// The script to write, which psql restores into any PostgreSQL of that version or later. It holds the hashes of the
+    /// passwords, so only its owner can read it.
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    programs: ProgramArgs,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
+    let server = TargetServer { args: &args.target };
+    let databases = server.ask("SHOW DATABASES").await?;
+    let own = Vec::from_iter(databases.iter().filter(|row| row.text("server") == args.target.server));
+    let major = own.iter().filter_map(|row| row.number("postgres")).fold(0.0, f64::max) as u32;
+    let programs = args.programs.find(major..=major).or_else(|_| args.programs.find(major..=u32::MAX))?;
+    let directory = args.file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
+    let names = Vec::from_iter(own.iter().map(|row| row.text("database").to_owned()));
+    let file = tempfile::NamedTempFile::new_in(directory).with_context(|| args.file.display().to_string())?;
+    let work = async |login: &ProgramLogin| {
+        let members = "SELECT to_jsonb(ARRAY(SELECT rolname FROM pg_roles WHERE rolname NOT IN ('postgres', 'quorate') \
+    AND pg_has_role(oid, to_regrole('postgres'), 'MEMBER')))";
+        let members: Vec<String> = programs.row(login, members).await?;
+        if !members.is_empty() {
+            say(&format!(
+                "warning: where postgres is a superuser, these members of it can become one: {}",
+                some_of(&members)
+            ));
+        }
+        with_reader(&programs, login, async |reader| dump(&programs, login, reader, &names, &file).await)
+            .await
+    };
+    server.as_admin("quorate export", work).await?;
+    file.as_file().sync_all()?;
+    let size = file.persist(&args.file)?.metadata()?.len().div_ceil(1_000_000);
+    let name = args.file.display();
+    say(&format!("Wrote {name}, {size} MB. To restore it, run as a superuser: psql -f {name} postgres"));
+    Ok(())
+}
+
+async fn dump(
+    programs: &ClientPrograms,
+    login: &ProgramLogin,
+    reader: &str,
+    databases: &[String],
+    file: &tempfile::NamedTempFile,
+) -> anyhow::Result<()> {
+    let command = |part: &[&str]| {
+        let mut command = programs.command("pg_dumpall");
+        login.give_to(&mut command, "-c lo_compat_privileges=on");
+        command.args(["--role", reader, "--no-tablespaces", "--no-security-labels", "--verbose"]).args(part);
+        command
+    };
+    let mut step = LongStep::begin("dumping".to_owned());
+    let mut left = databases.to_vec();
+    let size = |file: &std::fs::File| file.metadata().map_or(0, |facts| facts.len() / 1_000_000);
+    let report = |event: ProgramEvent<'_>| match event {
+        ProgramEvent::Message(line) => {
+            left.retain(|name| !line.ends_with(&format!("dumping database \"{name}\"")))
+        }
+        ProgramEvent::Second => step.show(left.len() + 1, &format!(", {} MB", size(file.as_file()))),
+        ProgramEvent::Output(_) => {}
+    };
+    let path = file.path().to_string_lossy().into_owned();
+    run(command(&["--no-sync", "--file", &path]), "", report).await?;
+    anyhow::ensure!(
+        left.is_empty(),
+        "pg_dumpall has left out {}; hint: each database must be open, and have ALLOW_CONNECTIONS true",
+        some_of(&left)
+    );
+    // The dump has the role as which it was made.
+    writeln!(std::fs::File::options().append(true).open(&path)?, "DROP ROLE {reader};")?;
+    Ok(())
+}

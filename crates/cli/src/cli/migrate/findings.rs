@@ -1,0 +1,88 @@
+//! What an import tells before it begins.
+
+use crate::cli::output::{OutputTable, printable};
+
+/// Of a list within one finding, people see so many.
+const NAMES_SHOWN: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingKind {
+    /// Nothing is imported while one is left.
+    Obstacle,
+    /// The target will lack it.
+    Dropped,
+    Note,
+}
+
+#[derive(Debug)]
+pub struct ImportFinding {
+    pub kind: FindingKind,
+    /// As in `role shop`.
+    pub subject: String,
+    pub text: String,
+    pub remedy: String,
+}
+
+#[derive(Debug, Default)]
+pub struct ImportFindings(pub Vec<ImportFinding>);
+
+/// `a, b and 3 more`
+pub fn some_of(names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_SHOWN)].join(", ");
+    if names.len() > NAMES_SHOWN { format!("{shown} and {} more", names.len() - NAMES_SHOWN) } else { shown }
+}
+
+impl FindingKind {
+    fn word(self) -> &'static str {
+        match self {
+            FindingKind::Obstacle => "obstacle",
+            FindingKind::Dropped => "dropped",
+            FindingKind::Note => "note",
+        }
+    }
+}
+
+impl ImportFindings {
+    pub fn add(
+        &mut self,
+        kind: FindingKind,
+        subject: &str,
+        text: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.0.push(ImportFinding {
+            kind,
+            subject: subject.to_owned(),
+            text: text.into(),
+            remedy: remedy.into(),
+        });
+    }
+
+    pub fn obstacles(&self) -> usize {
+        self.0.iter().filter(|finding| finding.kind == FindingKind::Obstacle).count()
+    }
+
+    pub fn table(&self) -> OutputTable {
+        let row = |one: &ImportFinding| {
+            [one.kind.word(), &one.subject, &one.text, &one.remedy].map(Into::into).into()
+        };
+        let columns = ["kind", "subject", "finding", "remedy"].map(str::to_owned).into();
+        OutputTable { columns, rows: self.0.iter().map(row).collect() }
+    }
+
+    /// A remedy stands once, below the findings that share it. The obstacles come last, where they are seen.
+    pub fn text(&self) -> String {
+        let mut sorted = Vec::from_iter(&self.0);
+        sorted.sort_by_key(|one| (std::cmp::Reverse(one.kind), &one.remedy));
+        let mut lines = Vec::new();
+        for alike in sorted.chunk_by(|a, b| (a.kind, &a.remedy) == (b.kind, &b.remedy)) {
+            lines.extend(
+                alike.iter().map(|one| format!("{}: {}: {}", one.kind.word(), one.subject, one.text)),
+            );
+            lines.extend(
+                Some(format!("  remedy: {}", alike[0].remedy)).filter(|_| !alike[0].remedy.is_empty()),
+            );
+        }
+        Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")
+    }
+}

@@ -1,0 +1,106 @@
+//! The options of `quorate import`.
+
+use super::programs::ProgramArgs;
+use super::target::TargetArgs;
+use anyhow::{Context, bail};
+use clap::Args;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+pub struct ImportArgs {
+    /// The source, PostgreSQL 12 or later, as in postgresql://postgres@old-host:5432/postgres. Give the password in
+    /// PGPASSWORD or ~/.pgpass; in the URL, other users of this machine can see it. The source is only read.
+    #[arg(value_name = "SOURCE")]
+    pub source: String,
+    /// Copy by dump and restore. You stop the source's writers first.
+    #[arg(long, required_unless_present = "check")]
+    pub offline: bool,
+    /// Change nothing. List each obstacle with its remedy, and what will be dropped.
+    #[arg(long)]
+    pub check: bool,
+    #[command(flatten)]
+    pub choices: ImportChoices,
+    /// Lines of ROLE:PASSWORD, for logins whose SCRAM hash the source does not give.
+    #[arg(long, value_name = "FILE")]
+    pub passwords: Option<PathBuf>,
+    /// So many tables and indexes are copied at once.
+    #[arg(short, long, default_value = "4", value_parser = clap::value_parser!(u16).range(1..=64), value_name = "N")]
+    pub jobs: u16,
+    /// Holds the compressed dump of one database at a time.
+    #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
+    pub work_dir: PathBuf,
+    #[command(flatten)]
+    pub programs: ProgramArgs,
+    #[command(flatten)]
+    pub target: TargetArgs,
+}
+
+/// The remedies that the user has chosen.
+#[derive(Args, Default)]
+pub struct ImportChoices {
+    /// The admin login of a server that does not exist yet. Default: the server's name with _admin.
+    #[arg(long, value_name = "NAME")]
+    pub admin_login: Option<String>,
+    /// Leave a database out. May be repeated.
+    #[arg(long, value_name = "DATABASE")]
+    pub exclude: Vec<String>,
+    /// Give a database another name. May be repeated.
+    #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
+    pub rename: Vec<(String, String)>,
+    /// Allow the server the restricted extensions that the source uses.
+    #[arg(long)]
+    pub allow_extensions: bool,
+    /// Give Quorate's default locale to a database whose own the nodes lack. Its text then sorts by code point.
+    #[arg(long)]
+    pub replace_locales: bool,
+    /// Leave out the objects that cannot be created here, and all that depends on them, tables too.
+    #[arg(long)]
+    pub skip_unsupported: bool,
+}
+
+fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
+    text.rsplit_once('=').map(|(old, new)| (old.to_owned(), new.to_owned())).ok_or("write OLD=NEW")
+}
+
+pub fn read_passwords(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+    let read = || {
+        let text = String::from_utf8(std::fs::read(path)?).ok().filter(|text| !text.contains('\0'));
+        passwords(&text.context("it is not UTF-8; hint: save it in that encoding")?)
+    };
+    read().with_context(|| path.display().to_string())
+}
+
+/// An error names the line, but never its text.
+fn passwords(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut all = BTreeMap::new();
+    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        match line.split_once(':') {
+            _ if line.trim().is_empty() || line.starts_with('#') => {}
+            Some((role, password)) if !role.trim().is_empty() && !password.is_empty() => {
+                all.insert(role.trim().to_owned(), password.to_owned());
+            }
+            _ => bail!("line {number} is not ROLE:PASSWORD"),
+        }
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_password_is_all_behind_the_first_colon(password in "[ -~ä]{1,20}", end in "(\r?\n)?") {
+            let all = passwords(&format!("\u{feff}# roles\r\n\r\nshop:{password}{end}")).unwrap();
+            prop_assert_eq!(all, [("shop".to_owned(), password)].into());
+        }
+    }
+
+    #[test]
+    fn a_bad_line_is_named_without_its_text() {
+        assert_eq!(passwords("a:b\nshop secret").unwrap_err().to_string(), "line 2 is not ROLE:PASSWORD");
+    }
+}

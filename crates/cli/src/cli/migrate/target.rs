@@ -1,0 +1,107 @@
+//! The logical server that is imported into, or exported: what the admin port tells and grants.
+
+use super::login::ProgramLogin;
+
+use crate::cli::client::{AdminConnection, ClientArgs};
+use crate::cli::output::OutputRecord;
+use anyhow::Context;
+use clap::Args;
+use quorate_admin::language::quote;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Args)]
+pub struct TargetArgs {
+    /// The logical server.
+    #[arg(long, value_name = "NAME")]
+    pub server: String,
+    /// The client port of the node whose admin port is used, if it is reached under another address than its own.
+    #[arg(long, value_name = "HOST:PORT")]
+    client: Option<String>,
+    #[command(flatten)]
+    pub admin: ClientArgs,
+}
+
+pub struct TargetServer<'a> {
+    pub args: &'a TargetArgs,
+}
+
+/// A server as it is, or as it would be created.
+#[derive(Default)]
+pub struct TargetFacts {
+    pub name: String,
+    /// `None` if it does not exist.
+    pub admin: Option<String>,
+    pub databases: BTreeSet<String>,
+    /// The rows of `SHOW OFFERS`, by their kind.
+    pub offers: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl TargetFacts {
+    pub fn offers(&self, kind: &str, name: &str) -> bool {
+        self.offers.get(kind).is_some_and(|names| names.contains(name))
+    }
+
+    pub fn number(&self, kind: &str) -> u32 {
+        self.offers.get(kind).and_then(|names| names.first()?.parse().ok()).unwrap_or_default()
+    }
+}
+
+impl TargetServer<'_> {
+    /// Each on a connection of its own, since hours may pass between two.
+    pub async fn ask(&self, statement: &str) -> anyhow::Result<Vec<OutputRecord>> {
+        let mut records = Vec::new();
+        let connection = AdminConnection::open(&self.args.admin).await?;
+        let keep = |table: crate::cli::output::OutputTable| {
+            records = table.records();
+            Ok(())
+        };
+        connection.run(statement, keep).await?;
+        Ok(records)
+    }
+
+    pub fn quoted(&self) -> String {
+        quote::name(&self.args.server)
+    }
+
+    async fn own(&self, statement: &str, column: &str) -> anyhow::Result<Vec<String>> {
+        let rows =
+            self.ask(statement).await?.into_iter().filter(|row| row.text("server") == self.args.server);
+        Ok(rows.map(|row| row.text(column).to_owned()).collect())
+    }
+
+    pub async fn databases(&self) -> anyhow::Result<Vec<String>> {
+        self.own("SHOW DATABASES", "database").await
+    }
+
+    pub async fn facts(&self) -> anyhow::Result<TargetFacts> {
+        let mut offers = BTreeMap::<_, BTreeSet<_>>::new();
+        for row in self.ask(&format!("SHOW OFFERS TO {}", self.quoted())).await? {
+            offers.entry(row.text("kind").to_owned()).or_default().insert(row.text("name").to_owned());
+        }
+        let (admin, databases) = (self.own("SHOW SERVERS", "admin").await?.pop(), self.databases().await?);
+        Ok(TargetFacts {
+            name: self.args.server.clone(),
+            admin,
+            databases: BTreeSet::from_iter(databases),
+            offers,
+        })
+    }
+
+    /// Does the work as the server's admin login, without knowing its password.
+    pub async fn as_admin<T>(
+        &self,
+        reason: &str,
+        work: impl AsyncFnOnce(&ProgramLogin) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let granted = self
+            .ask(&format!("GRANT LOGIN ON SERVER {} REASON {}", self.quoted(), quote::text(reason)))
+            .await?;
+        let granted = granted.first().context("no login was granted")?;
+        let address = self.args.client.as_deref().unwrap_or(granted.text("address"));
+        let (user, ca_file) = (granted.text("user"), self.args.admin.ca_file.as_deref());
+        let outcome = work(&ProgramLogin::of_target(address, user, granted.text("password"), ca_file)).await;
+        // Only this process knows the password, and a node that has restarted has forgotten it.
+        let _ = self.ask(&format!("REVOKE LOGIN {}", quote::text(user))).await;
+        outcome
+    }
+}

@@ -1,0 +1,204 @@
+//! Promise: a whole PostgreSQL moves in and out, with its passwords; and one node is enough for development.
+
+use anyhow::{Context, ensure};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::driver::{self, ProgramOutput};
+use quorate_integration::plain_postgres::PlainCluster;
+use quorate_integration::sql::expect_sqlstate;
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, nemesis, wait, with_cluster,
+};
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(240);
+
+/// What the source holds, as its owner sees it.
+const CONTENTS: &str = "SELECT concat_ws(' ', (SELECT count(*) FROM sales.orders WHERE buyer LIKE 'B%'), \
+    (SELECT string_agg(secret, ',') FROM sales.secrets), (TABLE sales.total), sales.tier(), current_setting('app.tier'), \
+    current_setting('work_mem'), length(lo_get(4711)), current_schema, (SELECT puballtables FROM pg_publication), \
+    (SELECT last_value FROM sales.orders_id_seq), (SELECT evtname FROM pg_event_trigger WHERE evtname !~ '^!'), \
+    (SELECT rolcreatedb || ',' || rolconnlimit FROM pg_roles WHERE rolname = current_user), \
+    shobj_description('readers'::regrole, 'pg_authid'))";
+const EXPECTED: &str =
+    r"5000 mine 5000 tin gold 9MB 1500000 sales t 5000 noted true,30 they're $$ \ read-only";
+
+fn socket_url(plain: &PlainCluster, user: &str, database: &str) -> String {
+    format!("postgresql://{user}@/{database}?host={}&port={}", plain.sockets().display(), plain.port)
+}
+
+async fn psql(url: &str, script: &str) -> anyhow::Result<String> {
+    let output = driver::psql(url, script, LIMIT).await?;
+    ensure!(output.success, "{output:?}");
+    Ok(output.out.trim().to_owned())
+}
+
+async fn filled_source() -> anyhow::Result<PlainCluster> {
+    let source = PlainCluster::alone(&[])?;
+    source.sql("postgres", "CREATE ROLE postgres SUPERUSER LOGIN")?;
+    psql(&socket_url(&source, "postgres", "postgres"), include_str!("migrate/source.sql")).await?;
+    Ok(source)
+}
+
+async fn quorate(cluster: &Cluster, line: &str) -> anyhow::Result<ProgramOutput> {
+    driver::quorate(cluster.nodes()[0].admin, line, LIMIT).await
+}
+
+fn says(output: &ProgramOutput, texts: &[&str]) -> anyhow::Result<()> {
+    let missing = texts.iter().find(|text| !output.out.contains(**text) && !output.err.contains(**text));
+    missing.map_or(Ok(()), |text| Err(anyhow::anyhow!("{text:?} is not in:\n{}{}", output.out, output.err)))
+}
+
+#[test]
+fn a_server_moves_into_one_node_and_out_again() {
+    with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
+        says(&quorate(cluster, "status").await?, &["one copy"])?;
+        moves_in_and_out(cluster, "").await?;
+
+        let (app, admin) = (cluster.nodes()[0].app().with_database(DEMO_DATABASE), cluster.admin().await?);
+        app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS n").await?;
+        nemesis::kill_postmaster(admin.database(DEMO_DATABASE).await?.primary()?)?;
+        ensure!(psql(&app.url(), "INSERT INTO kept VALUES (8); SELECT sum(n) FROM kept").await? == "15");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_server_moves_into_three_nodes_of_18_and_out_again() {
+    let programs = binaries::postgres_major(18).unwrap();
+    let option = format!(" --pg-bin {}", programs.display());
+    with_cluster(
+        ClusterOptions { nodes: 3, pg_bin: Some(programs), ..ClusterOptions::default() },
+        async |cluster| moves_in_and_out(cluster, &option).await,
+    );
+}
+
+/// `pg_bin`: that option, if the cluster's major is not the system's.
+async fn moves_in_and_out(cluster: &Cluster, pg_bin: &str) -> anyhow::Result<()> {
+    let (source, admin) = (filled_source().await?, cluster.admin().await?);
+    let import =
+        format!("import {} --server acme --exclude app", socket_url(&source, "postgres", "postgres"));
+    let checked = quorate(cluster, &format!("{import} --check")).await?;
+    ensure!(checked.code == Some(1) && admin.rows("SHOW SERVERS").await?.len() == 1, "{checked:?}");
+    let findings = [
+        "obstacle: database old times: database name",
+        "obstacle: database shop: FUNCTION public raw_length(text) is written in internal",
+        "obstacle: database shop: TABLE public measured depends on",
+        "obstacle: database shop: the extension postgres_fdw is restricted",
+        "dropped: role postgres: SUPERUSER",
+        "dropped: role standby: REPLICATION",
+        "dropped: source: the privileges on the parameter log_statement",
+        "dropped: role legacy: its password, an MD5 hash",
+        "dropped: role Ann O'Neil: its membership in pg_read_server_files",
+        "dropped: role shop in all databases: the setting session_preload_libraries",
+        "dropped: database shop: the privileges on pg_catalog FUNCTION pg_ls_dir(text)",
+    ];
+    says(&checked, &findings)?;
+
+    source.sql("postgres", "ALTER DATABASE \"old times\" RENAME TO \"old.times\"")?;
+    let passwords = cluster.directory().join("passwords");
+    std::fs::write(&passwords, "legacy:new\r\n")?;
+    let import = format!(
+        "{import} --offline --rename old.times=old --skip-unsupported --allow-extensions --passwords {}",
+        passwords.display()
+    );
+    // What an interruption leaves behind.
+    admin.rows("CREATE SERVER acme ADMIN acme_admin PASSWORD 'x'").await?;
+    admin.run_operation("CREATE DATABASE acme.\"importing-old\"", HEAL_LIMIT).await?;
+    says(&quorate(cluster, &import).await?, &["dropping the unfinished copy", "rows are as at the source"])?;
+
+    let port = cluster.nodes()[0].client;
+    let value = async |user: &str, password: &str, database: &str, query: &str| {
+        let session = Endpoint::new(port, &format!("{user}@acme"), password, database).session().await?;
+        session.value(query).await?.context("NULL")
+    };
+    let found = value("shop", "it's", "shop", CONTENTS).await?;
+    ensure!(found == EXPECTED, "{found}");
+    let anns = "SELECT concat_ws(' ', count(*), current_setting('timezone'), pg_has_role('pg_monitor', 'USAGE')) FROM sales.orders";
+    ensure!(value("Ann O'Neil", "ann", "shop", anns).await? == "5000 Asia/Tokyo t");
+    ensure!(
+        value("legacy", "new", "shop", "SELECT has_database_privilege('standby', 'shop', 'CONNECT')").await?
+            == "f"
+    );
+    ensure!(value("shop", "it's", "old", "SELECT name || octet_length(name) FROM towns").await? == "Köln4");
+    ensure!(value("acme_admin", "x", "postgres", "TABLE in_maintenance").await? == "1");
+
+    // The comparison sees one changed value, also in a row that row security hides.
+    source.sql(
+        "shop",
+        "UPDATE sales.secrets SET secret = 'Hidden' WHERE owner = 'other'; SELECT lo_put(4711, 1400000, 'L')",
+    )?;
+    let again = quorate(cluster, &import).await?;
+    says(&again, &["shop: exists", "sales.secrets: other values", "the large objects: other values"])?;
+    ensure!(!again.success);
+
+    let (acme, export) = (
+        Endpoint::new(port, "acme_admin@acme", "x", "postgres").session().await?,
+        format!("export{pg_bin} --server acme --file {}", cluster.directory().join("none").display()),
+    );
+    acme.run("ALTER DATABASE old ALLOW_CONNECTIONS false").await?;
+    says(&quorate(cluster, &export).await?, &["pg_dumpall has left out old"])?;
+    acme.run("ALTER DATABASE old ALLOW_CONNECTIONS true").await?;
+    expect_sqlstate(
+        acme.rows("CREATE DATABASE stray /* é\\ */").await,
+        "0A000",
+        "a text that is not rewritten",
+    )?;
+    acme.run("ALTER ROLE postgres PASSWORD 'mine'").await?;
+
+    let (file, elsewhere) = (cluster.directory().join("acme.sql"), PlainCluster::alone(&[])?);
+    says(
+        &quorate(cluster, &format!("export{pg_bin} --server acme --file {}", file.display())).await?,
+        &["Wrote"],
+    )?;
+    let script = std::fs::read(&file)?;
+    let hash = source.sql("postgres", "SELECT rolpassword FROM pg_authid WHERE rolname = 'shop'")?;
+    ensure!(String::from_utf8_lossy(&script).contains(hash.trim()), "the export lacks the password");
+    let untouched =
+        "ALTER ROLE postgres WITH SUPERUSER INHERIT CREATEROLE CREATEDB LOGIN REPLICATION BYPASSRLS;";
+    ensure!(String::from_utf8_lossy(&script).contains(untouched), "it changes the target's superuser");
+    let readers = "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'temporary_reader%'";
+    ensure!(value("acme_admin", "x", "postgres", readers).await? == "0");
+    // The export of a later major does not suit the plain PostgreSQL of the tests.
+    if value("acme_admin", "x", "postgres", "SHOW server_version").await?
+        == elsewhere.sql("postgres", "SHOW server_version")?.trim()
+    {
+        let restore = format!("DROP DATABASE app; DROP ROLE demo;\n\\i {}\n", file.display());
+        psql(&socket_url(&elsewhere, "quorate", "postgres"), &restore).await?;
+        ensure!(psql(&socket_url(&elsewhere, "shop", "shop"), CONTENTS).await? == EXPECTED);
+        ensure!(
+            elsewhere.sql("shop", &format!("SELECT count(*) + ({readers}) FROM sales.secrets"))?.trim()
+                == "2"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_source_without_a_superuser_is_imported_and_one_copy_survives_a_restart() {
+    with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
+        let source = PlainCluster::alone(&[])?;
+        let owner = source.url();
+        let forced = "CREATE TABLE t AS SELECT 7 AS n; ALTER TABLE t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY";
+        psql(&owner, forced).await?;
+        let url = socket_url(&source, "demo:demo", "app");
+        let import = format!("import {url} --server acme --offline");
+        says(
+            &quorate(cluster, &import).await?,
+            &["row security hides rows of public.t", "nothing was changed"],
+        )?;
+        source.sql("postgres", "ALTER ROLE demo BYPASSRLS")?;
+        says(&quorate(cluster, &import).await?, &["acme_admin@acme", "All 1 rows are as at the source"])?;
+
+        cluster.kill_everything()?;
+        cluster.start_demo().await?;
+        let imported = Endpoint::new(cluster.nodes()[0].client, "demo@acme", "demo", "app");
+        let read = async || Ok(imported.session().await.map_err(|error| error.to_string()));
+        ensure!(
+            wait::until("it opens", HEAL_LIMIT, read).await?.value("TABLE t").await?.as_deref() == Some("7")
+        );
+        expect_sqlstate(imported.with_password("wrong").connect().await, "28P01", "a wrong password")
+            .map(drop)
+    });
+}
