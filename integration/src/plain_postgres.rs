@@ -74,7 +74,7 @@ impl PlainCluster {
         cluster.start_instance("p").map(|()| cluster)
     }
 
-    fn alone_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
+    pub fn alone_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
         let cluster = PlainCluster::empty_in(parent)?;
         cluster.make_primary(settings).map(|()| cluster)
     }
