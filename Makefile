@@ -32,7 +32,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo restores
+.PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo bench-import restores
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -137,7 +137,7 @@ regress: ## PostgreSQL's own regression, isolation and pipeline suites, at a pri
 	@scripts/regress $(ARGS)
 
 .PHONY: suites
-suites: ## the suites of Django and asyncpg and Rails' database tasks, on plain PostgreSQL and through Quorate (ARGS='django schema')
+suites: ## the suites of Django and asyncpg, Rails' database tasks, monitors and Gitea, on plain PostgreSQL and through Quorate (ARGS='django schema')
 	@scripts/setup --drivers --suites
 	$(if $(QUORATE_BIN),,$(CARGO) build --workspace --bin quorate)
 	@scripts/suites $(ARGS)
@@ -175,3 +175,8 @@ bench-geo: ## a report: a second region's lag, cost and switches, beside an asyn
 	@scripts/setup --no-python
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-geo
 	$(CARGO_TARGET_DIR)/release/bench-geo $(if $(T),--seconds $(T),--document integration/benchmarks/geo.md) $(ARGS)
+
+bench-import: ## a report: an import of 2 GB beside pg_dump and pg_restore, to integration/benchmarks (N=200: megabytes, only shown)
+	@scripts/setup --no-python
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-import
+	$(CARGO_TARGET_DIR)/release/bench-import $(if $(N),--megabytes $(N),--document integration/benchmarks/import.md)

@@ -12,6 +12,9 @@ import sources
 
 HERE = Path(__file__).resolve().parent
 DJANGO_LABELS = ["backends", "transactions", "transaction_hooks", "select_for_update", "schema", "postgres_tests", "migrations"]
+TOOLS = ["pytest-postgresql", "pg_activity", "postgres_exporter", "pgbouncer_exporter", "gitea"]
+# For a run that needs the admin port: so many checks must pass.
+ONLY_QUORATE = {"pgbouncer_exporter": 3}
 
 
 @dataclass
@@ -68,4 +71,8 @@ def rails(*_):
     return [Run("rails", [sources.ruby(), "rails_tasks.rb"], HERE)]
 
 
-SUITES = {"django": django, "asyncpg": asyncpg, "rails": rails}
+def tools(labels: list[str], _: int) -> list[Run]:
+    return [Run(name, [sources.python(), "-m", "tools", name, sources.tool(name)], HERE) for name in labels or TOOLS]
+
+
+SUITES = {"django": django, "asyncpg": asyncpg, "rails": rails, "tools": tools}

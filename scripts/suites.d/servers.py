@@ -80,4 +80,4 @@ def quorate(daemon, port):
         os.chmod(work, 0o755)
         demo = [daemon, "demo", "--nodes", "3", "--dir", f"{work}/demo", "--base-port", str(port)]
         with running(demo, work, "\nready"):
-            yield client(port)
+            yield {**client(port), "ADMIN_URL": f"postgresql://admin:admin@127.0.0.1:{port + 100}/quorate"}

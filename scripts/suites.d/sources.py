@@ -16,6 +16,7 @@ PINS = {
     "asyncpg": ("0.30.0", "c551e9928ab6707602f44811817f82ba3c446e018bfe1d3abecc8ba5f3eac851"),
 }
 PACKAGES = [f"{name}=={version}" for name, (version, _) in PINS.items()] + ["psycopg[binary,pool]==3.2.*", "tblib", "distro"]
+PACKAGES += ["pytest-postgresql==7.0.2", "pg_activity==3.6.1", "psycopg2-binary", "prometheus_client", "PyYAML", "python-json-logger"]
 PIP = ["-m", "pip", "--quiet", "--disable-pip-version-check"]
 
 
@@ -47,6 +48,25 @@ def tests_of(name):
             subprocess.run(["tar", "-xf", archive, "--no-same-owner", f"{kept.name}/tests"], check=True, cwd=work)
             Path(work, kept.name).rename(kept)
     return kept / "tests"
+
+
+def tool(name: str) -> Path:
+    """The program of one of the checks in `tools`."""
+    if name == "postgres_exporter":
+        return Path(shutil.which("prometheus-postgres-exporter") or sys.exit(f"suites: no {name}: run scripts/setup --suites"))
+    if name == "pgbouncer_exporter":
+        # It pins a psycopg2 that does not compile with today's Python.
+        subprocess.run([python(), *PIP, "install", "--no-deps", "prometheus-pgbouncer-exporter==2.1.2"], check=True)
+    if name != "gitea":
+        return python().with_name({"pytest-postgresql": "pytest", "pgbouncer_exporter": "pgbouncer-exporter"}.get(name, name))
+    prefix = CACHE / name
+    if not (prefix / "bin" / name).exists():
+        if not shutil.which("micromamba"):
+            sys.exit("suites: install micromamba, by which Gitea is fetched")
+        print(f"suites: getting {name}", flush=True)
+        create = ["micromamba", "create", "-qy", "-p", str(prefix), "--override-channels", "-c", "conda-forge"]
+        subprocess.run([*create, "gitea=1.25.5"], check=True)
+    return prefix / "bin" / name
 
 
 def ruby():

@@ -22,6 +22,10 @@ pub fn cheap() -> Vec<Job> {
     jobs
 }
 
+pub fn python() -> Job {
+    Job::step("lint python", script("lint-python", &[]))
+}
+
 pub fn clippy() -> Job {
     Job::step("lint clippy", cargo("clippy --workspace --all-targets --keep-going -- -D warnings"))
 }

@@ -130,7 +130,7 @@ pub fn part(kind: &str, name: Option<&str>) -> anyhow::Result<()> {
         }
         ("lint", None) => {
             workspace::run(script("setup", &["--build-only"]))?;
-            lint::cheap().into_iter().chain([lint::clippy()]).chain(lint::slow()).collect()
+            lint::cheap().into_iter().chain([lint::clippy(), lint::python()]).chain(lint::slow()).collect()
         }
         (filter, None) => {
             let binaries = prepare(BUILD_ALL, SETUP_QUICK)?;

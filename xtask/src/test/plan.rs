@@ -62,10 +62,10 @@ pub fn tests(binaries: &[TestBinary], size: TestSize, seed: u64) -> anyhow::Resu
     let (model, sim) =
         (model(size.pick(&["--quick"], &[])), sim(seed, size.pick(QUICK_SIM_SEEDS, FULL_SIM_SEEDS)));
     match size {
-        TestSize::Quick => clusters.background = vec![model, sim, lint::clippy()],
+        TestSize::Quick => clusters.background = vec![model, sim, lint::clippy(), lint::python()],
         TestSize::Full => {
             let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
-            clusters.jobs.extend(["pipeline", "isolation", "regress"].map(suite));
+            clusters.jobs.extend(["pipeline", "isolation", "regress", "import"].map(suite));
             clusters.jobs.push(Job::step("kernel", script("kernel-test", &[])));
             // Two cluster tests need these programs, and would otherwise wait for their builds.
             let mut drivers =
@@ -78,6 +78,7 @@ pub fn tests(binaries: &[TestBinary], size: TestSize, seed: u64) -> anyhow::Resu
                 fuzz(None),
                 sim,
                 lint::clippy(),
+                lint::python(),
             ];
             clusters.background.extend(lint::slow());
         }

@@ -1,0 +1,1 @@
+"""Other people's programs, as their users start them. Each check that passes is appended to the file $PASSED."""
