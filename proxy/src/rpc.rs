@@ -228,17 +228,13 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
         }
         ProxyRequest::WritesNothing { texts, is_past, .. } => {
             gate.catalog.until_read(generation, CATALOG_WAIT).await;
-            let catalog = match gate.catalog.current().1 {
-                Some(current) => current,
-                None if *gate.catalog.begun.borrow() < generation => {
-                    return Err("its catalog is being read".to_owned());
-                }
-                None if is_past => Arc::clone(&gate.catalog.presumed().catalog),
-                None => return Ok(ProxyResponse::No),
-            };
-            // One that could not be read is empty.
-            let reads =
-                *catalog != Catalog::default() && texts.iter().all(|text| writes_nothing(text, &catalog));
+            let has_read = *gate.catalog.begun.borrow() >= generation;
+            let presumed = || (is_past && has_read).then(|| Arc::clone(&gate.catalog.presumed().catalog));
+            // One that could not be read is empty, as at a primary that has just died. The session then asks again.
+            let catalog =
+                gate.catalog.current().1.or_else(presumed).filter(|known| **known != Catalog::default());
+            let catalog = catalog.ok_or("its catalog is being read")?;
+            let reads = texts.iter().all(|text| writes_nothing(text, &catalog));
             Ok(if reads { ProxyResponse::Done } else { ProxyResponse::No })
         }
         ProxyRequest::Backends { .. } => {
