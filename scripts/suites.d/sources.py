@@ -17,6 +17,8 @@ PINS = {
 }
 PACKAGES = [f"{name}=={version}" for name, (version, _) in PINS.items()] + ["psycopg[binary,pool]==3.2.*", "tblib", "distro"]
 PACKAGES += ["pytest-postgresql==7.0.2", "pg_activity==3.6.1", "psycopg2-binary", "prometheus_client", "PyYAML", "python-json-logger"]
+# A later one waits for answers from the terminal, which the check of pg_activity does not give.
+PACKAGES += ["blessed==1.20.0"]
 PIP = ["-m", "pip", "--quiet", "--disable-pip-version-check"]
 
 

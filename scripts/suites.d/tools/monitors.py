@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import subprocess
+import termios
 from pathlib import Path
 
 from .common import ADMIN_URL, fetch, free_port, record, serving, sql
@@ -32,7 +33,8 @@ def pytest_postgresql(pytest: str, work: Path) -> None:
 
 def pg_activity(program: str, _: Path) -> None:
     screen, terminal = pty.openpty()
-    variables = {**os.environ, "TERM": "xterm", "COLUMNS": "200", "LINES": "40"}
+    termios.tcsetwinsize(terminal, (40, 200))
+    variables = {**os.environ, "TERM": "xterm"}
     command = ["timeout", "--foreground", "15", program, "-h", os.environ["PGHOST"], "-p", os.environ["PGPORT"], "-d", "app"]
     with subprocess.Popen(["psql", "-Xqc", "SELECT pg_sleep(14) AS watched"]):
         monitor = subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal, env=variables)
@@ -65,7 +67,7 @@ def postgres_exporter(program: str, _: Path) -> None:
     series = scrape([program, "--auto-discover-databases", f"--web.listen-address=127.0.0.1:{port}"], port, {"DATA_SOURCE_NAME": url})
     record("it is up", has(series, "pg_up 1") and has(series, "pg_exporter_last_scrape_error 0"))
     for name in ["app", "second"]:
-        record(f"{name} has a size", has(series, rf'pg_database_size_bytes{{datname="{name}"}} [1-9]'))
+        record(f"{name} has a size", has(series, rf'pg_database_size_bytes{{datname="{name}".*}} [1-9]'))
     for collector in re.findall(r'^pg_scrape_collector_success{collector="(\w+)"} 1', series, re.MULTILINE):
         record(f"the collector {collector} succeeds", True)
     sql("DROP DATABASE second WITH (FORCE)")
