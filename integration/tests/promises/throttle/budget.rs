@@ -22,6 +22,7 @@ pub async fn run(tenant: &Tenant<'_>, more: &Endpoint) -> anyhow::Result<()> {
     let server = Server::of(tenant, more.clone()).await?;
     server.cpus().await.context("CPUs")?;
     server.memory_and_files().await.context("memory and files")?;
+    server.idle_memory().await.context("idle sessions")?;
     drop(server);
     move_primary(tenant.cluster, "demo.more", "n2").await?;
     let server = Server::of(tenant, tenant.ports[1].with_database("more")).await?;
@@ -119,16 +120,26 @@ impl<'a> Server<'a> {
             };
             tokio::try_join!(stopped, self.sessions[1].run(&smaller))?;
         }
+        Ok(())
+    }
+
+    /// Idle sessions fill the budget, and logins resume once the governor has measured that they are gone.
+    async fn idle_memory(&self) -> anyhow::Result<()> {
         self.set("memory", "64MB", "64 * 2 ^ 20").await?;
         let mut idle = Vec::new();
-        while idle.len() < 60 {
+        let refused = loop {
+            ensure!(idle.len() < 60, "60 idle sessions fit into 64 MB");
             match self.ports[idle.len() % 2].connect().await {
                 Ok(session) => idle.push(session),
-                refused => return Refusal::expect(refused, "53200", "budget-memory").map(drop),
+                refused => break refused,
             }
             tokio::time::sleep(Duration::from_millis(30)).await;
-        }
-        anyhow::bail!("60 idle sessions fit into 64 MB")
+        };
+        Refusal::expect(refused, "53200", "budget-memory")?;
+        drop(idle);
+        wait::until("logins resume", LIMIT, async || Ok(self.ports[0].connect().await)).await?;
+        // The other database may not have been measured yet, and the next steps log in at once.
+        self.set("memory", "1GB", "2 ^ 30").await
     }
 
     async fn sessions(&self) -> anyhow::Result<()> {
