@@ -41,7 +41,7 @@ const BUILT_IN: &str = "
     tsvector_update_trigger tsvector_update_trigger_column txid_status unique_key_recheck
     array_sample array_shuffle random_normal uuidv4 uuidv7";
 
-/// Functions of the extensions shipped with PostgreSQL.
+/// Functions of the extensions shipped with PostgreSQL, and in the last line those of `pg_cron` and `pgaudit`.
 const OF_EXTENSIONS: &str = "
     blhandler bt_index_check bt_index_parent_check dintdict_init dintdict_lexize dxsyn_init dxsyn_lexize file_fdw_handler
     file_fdw_validator gen_random_bytes gen_random_uuid gen_salt insert_username int_agg_final_array int_agg_state
@@ -51,11 +51,13 @@ const OF_EXTENSIONS: &str = "
     postgres_fdw_handler postgres_fdw_validator ssl_cipher ssl_client_cert_present ssl_client_dn ssl_client_dn_field
     ssl_client_serial ssl_extension_info ssl_is_used ssl_issuer_dn ssl_issuer_field ssl_version system_rows system_time
     triggered_change_notification unaccent_init unaccent_lexize uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4
-    xslt_process";
+    xslt_process
+    alter_job job_cache_invalidate schedule schedule_in_database unschedule pgaudit_ddl_command_end pgaudit_sql_drop";
 
 /// How the names begin of those above that change data, or something else outside the session.
 const WRITERS: &str = "brin_ gin_clean lo_creat lo_export lo_from lo_import lo_manage lo_put lo_truncate lo_unlink lowrite \
-    pg_cancel pg_create pg_drop pg_logical pg_notify pg_promote pg_stat_reset pg_stat_statements_reset pg_switch pg_terminate";
+    pg_cancel pg_create pg_drop pg_logical pg_notify pg_promote pg_stat_reset pg_stat_statements_reset pg_switch pg_terminate \
+    alter_job schedule unschedule";
 
 fn writes(name: &[u8]) -> Effects {
     let is_writer = WRITERS.split_ascii_whitespace().any(|begin| name.starts_with(begin.as_bytes()));

@@ -62,8 +62,11 @@ BEGIN
         EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside" RENAME TO %1$I', place);
     END IF;
 
-    -- As with a trusted extension, the caller owns it but not its objects.
-    FOR one IN UPDATE pg_extension SET extowner = owner WHERE oid <> ALL (earlier) RETURNING oid, extconfig LOOP
+    -- As with a trusted extension, the caller owns it but not its objects. pg_cron writes its tables as its owner, and
+    -- whoever may write them can run jobs as the superuser.
+    FOR one IN UPDATE pg_extension SET extowner = owner WHERE oid <> ALL (earlier) AND extname <> 'pg_cron'
+        RETURNING oid, extconfig
+    LOOP
         INSERT INTO pg_shdepend SELECT oid, 'pg_extension'::regclass, one.oid, 0, 'pg_authid'::regclass, owner, 'o'
             FROM pg_database WHERE datname = current_database();
         -- A restore fills these tables. Those of other extensions may tell the superuser what to run.

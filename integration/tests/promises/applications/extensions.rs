@@ -6,6 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, wait, with_cluster};
 use std::path::Path;
+use std::time::Duration;
 
 const CONTENT: &str = "
     CREATE ROLE clerk LOGIN PASSWORD 'clerk'; GRANT clerk TO demo;
@@ -33,6 +34,31 @@ fn extensions_are_created_placed_and_restored() {
         restored.session().await?.run("DROP EXTENSION bloom, pg_stat_statements CASCADE").await?;
 
         no_copy_without(cluster, "bloom").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn jobs_of_pg_cron_run_and_pgaudit_pins_no_session() {
+    with_cluster(super::three_nodes(), async |cluster| {
+        let (app, admin) = (cluster.nodes()[0].app(), cluster.admin().await?);
+        admin.rows("ALTER SERVER demo SET extensions = 'pg_cron, pgaudit'").await?;
+        let create = "CREATE EXTENSION IF NOT EXISTS pg_cron; CREATE EXTENSION IF NOT EXISTS pgaudit";
+        wait::until("they are loaded", OPERATION_LIMIT, async || Ok(app.session().await?.rows(create).await))
+            .await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+
+        let session = app.session().await?;
+        session.run("CREATE TABLE ticks (who name)").await?;
+        session
+            .run("SELECT cron.schedule('tick', '* * * * *', 'INSERT INTO ticks VALUES (current_user)')")
+            .await?;
+        refused(&session, "UPDATE cron.job SET username = 'quorate'", "42501").await?;
+        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        session.run("TRUNCATE ticks").await?;
+        let ticked = async || Ok(session.value("SELECT min(who) FROM ticks").await?.ok_or(()));
+        ensure!(wait::until("the job runs", Duration::from_secs(150), ticked).await? == "demo");
+        expect(&session, "SELECT cron.unschedule('tick')", "t").await
     });
 }
 
