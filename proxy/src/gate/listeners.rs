@@ -8,10 +8,11 @@ use std::collections::hash_map::Entry;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long other sessions wait for a listener.
-const LISTENER_WAIT: Duration = Duration::from_secs(1);
+/// How long other sessions wait for a listener. Listeners wait for each other within one call, so it is below
+/// [`CALL_DEADLINE`](crate::config::CALL_DEADLINE).
+const LISTENER_WAIT: Duration = Duration::from_secs(4);
 /// How long an announcement holds. A switchover takes less.
-const ANNOUNCEMENT_LIFE: Duration = Duration::from_secs(10);
+const ANNOUNCEMENT_LIFE: Duration = Duration::from_secs(30);
 const MAX_AWAITED: usize = 65_536;
 
 /// What an idle listener at a draining gate does next.

@@ -57,6 +57,15 @@ impl ClientSession {
         }
     }
 
+    /// Called when the session ends, so that nobody waits for it.
+    pub(super) fn withdraw_announcement(&self) {
+        if self.is_announced() {
+            let news =
+                ProxyRequest::ListenerIsBack { database: self.target.database, listener: self._entry.id };
+            self.tell_copies(news, None);
+        }
+    }
+
     /// Called once the next backend listens, so that what the client then reads is complete.
     pub(super) async fn listens_again(&mut self) -> Flow {
         let Some(ListenerMove { is_announced, has_all }) = self.listening.take() else {

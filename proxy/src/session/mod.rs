@@ -179,6 +179,7 @@ impl ClientSession {
                 }
             };
             if matches!(next, Flow::End) {
+                self.withdraw_announcement();
                 let abandoned = self.abandoned.take().or_else(|| self.relay.abandon());
                 return Box::pin(self.end(abandoned)).await;
             }
