@@ -22,6 +22,8 @@ pub async fn settings_of(port: &Endpoint, names: &[&str]) -> anyhow::Result<Vec<
 pub struct PlainCluster {
     directory: PathBuf,
     pub port: u16,
+    /// The server's programs, if they are not the system's.
+    programs: Option<PathBuf>,
 }
 
 impl PlainCluster {
@@ -50,6 +52,13 @@ impl PlainCluster {
     /// Starts only the primary, to compare results rather than speed.
     pub fn alone(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
         PlainCluster::alone_in(crate::scratch::for_tests(), settings)
+    }
+
+    /// The same with a major that `scripts/setup --majors` installs.
+    pub fn alone_of_major(major: u32) -> anyhow::Result<PlainCluster> {
+        let mut cluster = PlainCluster::empty_in(crate::scratch::for_tests())?;
+        cluster.programs = Some(binaries::postgres_major(major)?);
+        cluster.make_primary(&[]).map(|()| cluster)
     }
 
     /// Restores a folder of an encrypted archive by the script that lies in it, as its README says.
@@ -85,7 +94,7 @@ impl PlainCluster {
         if binaries::is_root() {
             run(Command::new("chown").arg(ACCOUNT).arg(&directory))?;
         }
-        Ok(PlainCluster { directory, port: ports::free_one()? })
+        Ok(PlainCluster { directory, port: ports::free_one()?, programs: None })
     }
 
     /// The benchmark's database by the primary's TCP port.
@@ -212,7 +221,10 @@ impl PlainCluster {
     }
 
     fn as_account(&self, program: &str) -> anyhow::Result<Command> {
-        Ok(as_account(&server_program(program)?))
+        match &self.programs {
+            Some(programs) => Ok(as_account(&programs.join(program))),
+            None => Ok(as_account(&server_program(program)?)),
+        }
     }
 }
 

@@ -32,8 +32,13 @@ async fn psql(url: &str, script: &str) -> anyhow::Result<String> {
     Ok(output.out.trim().to_owned())
 }
 
-async fn filled_source() -> anyhow::Result<PlainCluster> {
-    let source = PlainCluster::alone(&[])?;
+/// `None`: the system's major.
+fn plain(major: Option<u32>) -> anyhow::Result<PlainCluster> {
+    major.map_or_else(|| PlainCluster::alone(&[]), PlainCluster::alone_of_major)
+}
+
+async fn filled_source(major: Option<u32>) -> anyhow::Result<PlainCluster> {
+    let source = plain(major)?;
     source.sql("postgres", "CREATE ROLE postgres SUPERUSER LOGIN")?;
     psql(&socket_url(&source, "postgres", "postgres"), include_str!("migrate/source.sql")).await?;
     Ok(source)
@@ -52,7 +57,7 @@ fn says(output: &ProgramOutput, texts: &[&str]) -> anyhow::Result<()> {
 fn a_server_moves_into_one_node_and_out_again() {
     with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
         says(&quorate(cluster, "status").await?, &["one copy"])?;
-        moves_in_and_out(cluster, "").await?;
+        moves_in_and_out(cluster, None, None).await?;
 
         let (app, admin) = (cluster.nodes()[0].app().with_database(DEMO_DATABASE), cluster.admin().await?);
         app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS n").await?;
@@ -64,20 +69,30 @@ fn a_server_moves_into_one_node_and_out_again() {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_server_moves_into_three_nodes_of_18_and_out_again() {
-    let programs = binaries::postgres_major(18).unwrap();
-    let option = format!(" --pg-bin {}", programs.display());
-    with_cluster(
-        ClusterOptions { nodes: 3, pg_bin: Some(programs), ..ClusterOptions::default() },
-        async |cluster| moves_in_and_out(cluster, &option).await,
-    );
+fn a_server_of_12_moves_into_three_nodes() {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+        moves_in_and_out(cluster, Some(12), None).await
+    });
 }
 
-/// `pg_bin`: that option, if the cluster's major is not the system's.
-async fn moves_in_and_out(cluster: &Cluster, pg_bin: &str) -> anyhow::Result<()> {
-    let (source, admin) = (filled_source().await?, cluster.admin().await?);
+#[test]
+#[ignore = "make test-all"]
+fn servers_of_12_and_of_18_move_into_18() {
+    for from in [12, 18] {
+        let pg_bin = Some(binaries::postgres_major(18).unwrap());
+        with_cluster(ClusterOptions { nodes: 1, pg_bin, ..ClusterOptions::default() }, async |cluster| {
+            moves_in_and_out(cluster, Some(from), Some(18)).await.with_context(|| format!("from {from}"))
+        });
+    }
+}
+
+/// `from` and `own` are the majors of the source and of the cluster, if they are not the system's.
+async fn moves_in_and_out(cluster: &Cluster, from: Option<u32>, own: Option<u32>) -> anyhow::Result<()> {
+    let (source, admin) = (filled_source(from).await?, cluster.admin().await?);
+    let programs = own.map(binaries::postgres_major).transpose()?;
+    let pg_bin = programs.map(|programs| format!(" --pg-bin {}", programs.display())).unwrap_or_default();
     let import =
-        format!("import {} --server acme --exclude app", socket_url(&source, "postgres", "postgres"));
+        format!("import{pg_bin} {} --server acme --exclude app", socket_url(&source, "postgres", "postgres"));
     let checked = quorate(cluster, &format!("{import} --check")).await?;
     ensure!(checked.code == Some(1) && admin.rows("SHOW SERVERS").await?.len() == 1, "{checked:?}");
     let findings = [
@@ -86,14 +101,17 @@ async fn moves_in_and_out(cluster: &Cluster, pg_bin: &str) -> anyhow::Result<()>
         "obstacle: database shop: TABLE public measured depends on",
         "obstacle: database shop: the extension postgres_fdw is restricted",
         "dropped: role postgres: SUPERUSER",
+        "dropped: database shop: the superuser's rights with which these run: public.buyers, sales.counted()",
         "dropped: role standby: REPLICATION",
-        "dropped: source: the privileges on the parameter log_statement",
         "dropped: role legacy: its password, an MD5 hash",
         "dropped: role Ann O'Neil: its membership in pg_read_server_files",
         "dropped: role shop in all databases: the setting session_preload_libraries",
         "dropped: database shop: the privileges on pg_catalog FUNCTION pg_ls_dir(text)",
     ];
     says(&checked, &findings)?;
+    if from.is_none_or(|major| major >= 15) {
+        says(&checked, &["dropped: source: the privileges on the parameter log_statement"])?;
+    }
 
     source.sql("postgres", "ALTER DATABASE \"old times\" RENAME TO \"old.times\"")?;
     let passwords = cluster.directory().join("passwords");
@@ -146,7 +164,7 @@ async fn moves_in_and_out(cluster: &Cluster, pg_bin: &str) -> anyhow::Result<()>
     )?;
     acme.run("ALTER ROLE postgres PASSWORD 'mine'").await?;
 
-    let (file, elsewhere) = (cluster.directory().join("acme.sql"), PlainCluster::alone(&[])?);
+    let (file, elsewhere) = (cluster.directory().join("acme.sql"), plain(own)?);
     says(
         &quorate(cluster, &format!("export{pg_bin} --server acme --file {}", file.display())).await?,
         &["Wrote"],
@@ -159,18 +177,12 @@ async fn moves_in_and_out(cluster: &Cluster, pg_bin: &str) -> anyhow::Result<()>
     ensure!(String::from_utf8_lossy(&script).contains(untouched), "it changes the target's superuser");
     let readers = "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'temporary_reader%'";
     ensure!(value("acme_admin", "x", "postgres", readers).await? == "0");
-    // The export of a later major does not suit the plain PostgreSQL of the tests.
-    if value("acme_admin", "x", "postgres", "SHOW server_version").await?
-        == elsewhere.sql("postgres", "SHOW server_version")?.trim()
-    {
-        let restore = format!("DROP DATABASE app; DROP ROLE demo;\n\\i {}\n", file.display());
-        psql(&socket_url(&elsewhere, "quorate", "postgres"), &restore).await?;
-        ensure!(psql(&socket_url(&elsewhere, "shop", "shop"), CONTENTS).await? == EXPECTED);
-        ensure!(
-            elsewhere.sql("shop", &format!("SELECT count(*) + ({readers}) FROM sales.secrets"))?.trim()
-                == "2"
-        );
-    }
+    let restore = format!("DROP DATABASE app; DROP ROLE demo;\n\\i {}\n", file.display());
+    psql(&socket_url(&elsewhere, "quorate", "postgres"), &restore).await?;
+    ensure!(psql(&socket_url(&elsewhere, "shop", "shop"), CONTENTS).await? == EXPECTED);
+    ensure!(
+        elsewhere.sql("shop", &format!("SELECT count(*) + ({readers}) FROM sales.secrets"))?.trim() == "2"
+    );
     Ok(())
 }
 

@@ -1,4 +1,5 @@
 -- A server with a little of everything, as its superuser makes it.
+SET password_encryption = 'scram-sha-256';
 CREATE ROLE shop LOGIN PASSWORD 'it''s' CREATEDB CONNECTION LIMIT 30 VALID UNTIL '2100-01-01';
 CREATE ROLE readers;
 CREATE ROLE "Ann O'Neil" LOGIN PASSWORD 'ann' BYPASSRLS IN ROLE readers, pg_monitor, pg_read_server_files;
@@ -9,7 +10,7 @@ COMMENT ON ROLE readers IS 'they''re $$ \ read-only';
 ALTER ROLE shop SET search_path = sales, "$user", public;
 ALTER ROLE shop SET app.tier = 'gold';
 ALTER ROLE shop SET session_preload_libraries = auto_explain;
-GRANT SET ON PARAMETER log_statement TO shop;
+SELECT 'GRANT SET ON PARAMETER log_statement TO shop' WHERE to_regclass('pg_parameter_acl') IS NOT NULL \gexec
 CREATE DATABASE shop OWNER shop;
 CREATE DATABASE "old times" OWNER shop ENCODING 'LATIN1' TEMPLATE template0;
 ALTER DATABASE shop SET work_mem = '9MB';
@@ -53,5 +54,7 @@ ALTER DEFAULT PRIVILEGES IN SCHEMA sales GRANT SELECT ON TABLES TO readers;
 SELECT lo_from_bytea(4711, convert_to(repeat('large', 300000), 'UTF8'));
 CREATE FUNCTION sales.note() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO sales.changes VALUES (tg_tag); END $$;
 RESET ROLE;
+CREATE FUNCTION sales.counted() RETURNS bigint LANGUAGE sql SECURITY DEFINER AS 'SELECT count(*) FROM sales.orders';
+CREATE VIEW buyers AS SELECT buyer FROM sales.orders;
 CREATE PUBLICATION everything FOR ALL TABLES;
 CREATE EVENT TRIGGER noted ON ddl_command_end WHEN TAG IN ('CREATE TABLE') EXECUTE FUNCTION sales.note();

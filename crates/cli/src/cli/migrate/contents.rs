@@ -101,6 +101,8 @@ impl DumpContents {
                 () if unsupported.contains(&entry.object) => Some(Omission::Unsupported),
                 // It is there only for a type with functions in C.
                 () if is("SHELL TYPE ") => Some(Omission::Dependent),
+                // No tenant owns it.
+                () if is("COMMENT - EXTENSION pg_cron") => Some(Omission::Dependent),
                 () if is("ACL ") && is_of_absent && !is("ACL - SCHEMA public ") => {
                     Some(Omission::ForeignPrivileges)
                 }

@@ -48,6 +48,15 @@ SELECT jsonb_build_object(
     'unreadable_large_objects', (SELECT count(*) FROM pg_largeobject_metadata
         WHERE NOT current_setting('lo_compat_privileges')::bool AND NOT pg_has_role(lomowner, 'USAGE') AND NOT EXISTS (
             SELECT FROM aclexplode(lomacl) WHERE privilege_type = 'SELECT' AND (grantee = 0 OR pg_has_role(grantee, 'USAGE')))),
+    'run_as_superuser', ARRAY(SELECT what FROM (
+            SELECT p.tableoid, p.oid, proowner, p.oid::regprocedure::text FROM pg_proc p WHERE prosecdef AND p.oid >= 16384
+            UNION SELECT 'pg_class'::regclass, v.oid, v.relowner, v.oid::regclass::text FROM own_relations v
+                JOIN pg_rewrite r ON ev_class = v.oid
+                JOIN pg_depend ON (classid, objid, refclassid) = (r.tableoid, r.oid, 'pg_class'::regclass)
+                JOIN pg_class used ON used.oid = refobjid WHERE used.relowner <> v.relowner
+        ) definers (class, id, owner, what)
+        WHERE owner IN (SELECT oid FROM pg_roles WHERE rolsuper AND rolname <> 'quorate')
+            AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'e')) ORDER BY 1),
     'unlogged', ARRAY(SELECT oid::regclass::text FROM own_relations WHERE relkind = 'r' AND relpersistence = 'u'),
     'materialized', ARRAY(SELECT oid::regclass::text FROM own_relations WHERE relkind = 'm'),
     'tablespaces', ARRAY(SELECT spcname FROM pg_tablespace WHERE oid >= 16384 AND oid IN (SELECT reltablespace FROM pg_class

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Args)]
 pub struct ExportArgs {
-    /// The script to write, which psql restores into any PostgreSQL of that version or later. It holds the hashes of the
-    /// passwords, so only its owner can read it.
+    /// The script to write, which psql restores into a PostgreSQL of that version. For a later one, name its programs
+    /// with --pg-bin. It holds the hashes of the passwords, so only its owner can read it.
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]

@@ -86,7 +86,11 @@ async fn examine(
     let mut passwords = args.passwords.as_deref().map(read_passwords).transpose()?.unwrap_or_default();
     let mut source = survey::server(&args.programs.find(0..=u32::MAX)?, login).await.context("the source")?;
     // A dump suits the version of its pg_dump and later ones, and pg_dump reads no later server.
-    let programs = args.programs.find(source.major..=source.major.max(facts.number("major")))?;
+    let (from, to) = (source.major, facts.number("major"));
+    let programs = args.programs.find(from..=from.max(to)).map_err(|error| match from > to {
+        true => anyhow!("the source is PostgreSQL {from}, and new databases get {to}; hint: install PostgreSQL {from} on all nodes"),
+        false => error,
+    })?;
     say(&format!("examining {} databases of PostgreSQL {}", source.databases.len(), source.major));
     survey::databases(&programs, login, (&mut source, &args.choices), directory)
         .await

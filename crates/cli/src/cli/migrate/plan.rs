@@ -362,6 +362,8 @@ impl Planner<'_> {
             (Obstacle, &objects.unreadable, "this login cannot read {}", read),
             (Obstacle, &count(objects.unreadable_large_objects), "this login cannot read {} large objects", read),
             (Obstacle, &objects.filtered, "row security hides rows of {}", "at the source, give this login BYPASSRLS"),
+            (Dropped, &objects.run_as_superuser, "the superuser's rights with which these run: {}",
+                "give them another owner, or grant their owner what they use"),
             (Dropped, &objects.subscriptions, "the subscriptions {}", "none: Quorate does not subscribe"),
             (Dropped, &objects.slots, "the replication slots {}", "none: Quorate takes no replication connections"),
             (Dropped, &objects.label_providers, "the security labels of {}", "none: their provider cannot be loaded"),

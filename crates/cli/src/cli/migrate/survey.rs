@@ -110,6 +110,8 @@ pub struct SourceObjects {
     /// Tables of which row security hides rows from the login.
     pub filtered: Vec<String>,
     pub unreadable_large_objects: u64,
+    /// A superuser's `SECURITY DEFINER` functions, and its views of what others own.
+    pub run_as_superuser: Vec<String>,
     pub unlogged: Vec<String>,
     pub materialized: Vec<String>,
     pub tablespaces: Vec<String>,
