@@ -32,14 +32,17 @@ async fn psql(url: &str, script: &str) -> anyhow::Result<String> {
     Ok(output.out.trim().to_owned())
 }
 
-/// `None`: the system's major.
-fn plain(major: Option<u32>) -> anyhow::Result<PlainCluster> {
-    major.map_or_else(|| PlainCluster::alone(&[]), PlainCluster::alone_of_major)
+/// As usual elsewhere, `postgres` is the role that ran initdb. `None`: the system's major.
+async fn plain(major: Option<u32>) -> anyhow::Result<PlainCluster> {
+    let plain = major.map_or_else(|| PlainCluster::alone(&[]), PlainCluster::alone_of_major)?;
+    let exchange = "CREATE ROLE second SUPERUSER LOGIN;\n\\connect - second\nALTER ROLE quorate RENAME TO postgres;\n\
+        \\connect - postgres\nALTER ROLE second RENAME TO quorate;";
+    psql(&socket_url(&plain, "quorate", "postgres"), exchange).await?;
+    Ok(plain)
 }
 
 async fn filled_source(major: Option<u32>) -> anyhow::Result<PlainCluster> {
-    let source = plain(major)?;
-    source.sql("postgres", "CREATE ROLE postgres SUPERUSER LOGIN")?;
+    let source = plain(major).await?;
     psql(&socket_url(&source, "postgres", "postgres"), include_str!("migrate/source.sql")).await?;
     Ok(source)
 }
@@ -164,7 +167,7 @@ async fn moves_in_and_out(cluster: &Cluster, from: Option<u32>, own: Option<u32>
     )?;
     acme.run("ALTER ROLE postgres PASSWORD 'mine'").await?;
 
-    let (file, elsewhere) = (cluster.directory().join("acme.sql"), plain(own)?);
+    let (file, elsewhere) = (cluster.directory().join("acme.sql"), plain(own).await?);
     says(
         &quorate(cluster, &format!("export{pg_bin} --server acme --file {}", file.display())).await?,
         &["Wrote"],
@@ -177,6 +180,10 @@ async fn moves_in_and_out(cluster: &Cluster, from: Option<u32>, own: Option<u32>
     ensure!(String::from_utf8_lossy(&script).contains(untouched), "it changes the target's superuser");
     let readers = "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'temporary_reader%'";
     ensure!(value("acme_admin", "x", "postgres", readers).await? == "0");
+    // As with every dump of pg_dumpall, that statement would fail.
+    let lines =
+        script.split_inclusive(|byte| *byte == b'\n').filter(|line| *line != b"CREATE ROLE postgres;\n");
+    std::fs::write(&file, Vec::from_iter(lines).concat())?;
     let restore = format!("DROP DATABASE app; DROP ROLE demo;\n\\i {}\n", file.display());
     psql(&socket_url(&elsewhere, "quorate", "postgres"), &restore).await?;
     ensure!(psql(&socket_url(&elsewhere, "shop", "shop"), CONTENTS).await? == EXPECTED);

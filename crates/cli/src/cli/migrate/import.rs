@@ -43,7 +43,8 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
         count => bail!("there are {count} obstacles, and nothing was changed"),
     }
     let size = plan.databases.iter().map(|one| one.source.objects.bytes).sum::<u64>().div_ceil(1_000_000);
-    let amount = format!("{} roles and {} databases of {size} MB", plan.roles.len(), plan.databases.len());
+    let (roles, databases) = (counted(plan.roles.len(), "role"), counted(plan.databases.len(), "database"));
+    let amount = format!("{roles} and {databases} of {size} MB");
     if args.check {
         say(&format!("No obstacle. With --offline in place of --check, {amount} are imported."));
         return Ok(());
@@ -77,6 +78,10 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 async fn examine(
     args: &ImportArgs,
     login: &ProgramLogin,
@@ -91,7 +96,7 @@ async fn examine(
         true => anyhow!("the source is PostgreSQL {from}, and new databases get {to}; hint: install PostgreSQL {from} on all nodes"),
         false => error,
     })?;
-    say(&format!("examining {} databases of PostgreSQL {}", source.databases.len(), source.major));
+    say(&format!("examining {} of PostgreSQL {from}", counted(source.databases.len(), "database")));
     survey::databases(&programs, login, (&mut source, &args.choices), directory)
         .await
         .context("the source")?;
