@@ -18,6 +18,8 @@ async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
         eprintln!("left out: it needs root and PostgreSQL 15, and this is {}", version.trim());
         return Ok(());
     }
+    // What a killed run has left must not fail the next one.
+    std::fs::create_dir_all("/tmp/released/quorate-1")?;
     let mut command = Command::new(binaries::python()?);
     command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?);
     if !size::is_full() {
