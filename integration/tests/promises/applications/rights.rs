@@ -20,6 +20,10 @@ pub async fn are_given_and_confined(cluster: &Cluster) -> anyhow::Result<()> {
         current_setting('app.tier')) FROM pg_roles WHERE rolname = current_user";
     expect(&login(&app.with_database("other"), "able", "able").session().await?, rights, "t t t gold")
         .await?;
+    // The name of a role may be a word that begins an option.
+    session.run("CREATE ROLE admin CREATEDB").await?;
+    expect(&session, "SELECT rolcreatedb FROM pg_roles WHERE rolname = 'admin'", "t").await?;
+    session.run("DROP ROLE admin").await?;
     let able = login(&app, "able", "able").session().await?;
     expect(&able, "TABLE hidden", "1").await?;
 

@@ -189,8 +189,10 @@ pub fn split_role_statement<'a>(
     if cursor.0.first()?.is("set|reset|rename|add|drop") || PieceCursor(cursor.0).accept("in database") {
         return None;
     }
-    let is_option =
-        |at: usize, words: &str| statement[at].is(words) && !statement[at - 1].is("role|group|admin|user|,");
+    // A word after ROLE or ADMIN names a member, unless ROLE or ADMIN is the role's own name.
+    let is_option = |at: usize, words: &str| {
+        statement[at].is(words) && (at == 3 || !statement[at - 1].is("role|group|admin|user|,"))
+    };
     let has = |words: &str| (3..statement.len()).any(|at| is_option(at, words));
     let warn = |message: String| format!("RAISE WARNING USING MESSAGE = {}; ", literal(&message));
     // Only pg_dumpall spells every attribute out, and its script must go on.
