@@ -97,7 +97,8 @@ impl Job {
         let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
         let mut processor_seconds = 0;
         let ended = self.wait(&log, &mut processor_seconds);
-        let mut output = String::from_utf8_lossy(&std::fs::read(&log).unwrap_or_default()).into_owned();
+        let mut output =
+            without_backtraces(&String::from_utf8_lossy(&std::fs::read(&log).unwrap_or_default()));
         if let Err(error) = &ended {
             output += &format!("\n{error:#}\n");
         }
@@ -140,6 +141,17 @@ fn reap(child: &Child) -> std::io::Result<Option<(ExitStatus, u64)>> {
     }
 }
 
+/// The frames of a backtrace would push the cause of a failure out of the lines that are shown. The log keeps them.
+fn without_backtraces(output: &str) -> String {
+    let mut is_backtrace = false;
+    let is_shown = |line: &&str| {
+        is_backtrace =
+            line.trim_end().eq_ignore_ascii_case("stack backtrace:") || is_backtrace && line.starts_with(' ');
+        !is_backtrace
+    };
+    output.split_inclusive('\n').filter(is_shown).collect()
+}
+
 /// A job that tested nothing has failed, and so has one that exited with an error whatever it printed.
 fn count(output: Option<&str>, succeeded: bool) -> TestCounts {
     let mut counts = TestCounts { passed: u32::from(output.is_none() && succeeded), ..TestCounts::default() };
@@ -167,6 +179,13 @@ mod tests {
             let (status, _) = std::iter::repeat_with(|| reap(&child).unwrap()).flatten().next().unwrap();
             assert_eq!(status.code(), Some(code));
         }
+    }
+
+    #[test]
+    fn a_failure_is_shown_with_its_causes_and_without_frames() {
+        let cause = "Error: no data\n\nCaused by:\n    0: no folder\n\n";
+        let frames = "Stack backtrace:\n   0: open\n             at ./open.rs:4:8\n  10: clone3\n";
+        assert_eq!(without_backtraces(&format!("{cause}{frames}FAILED\n")), format!("{cause}FAILED\n"));
     }
 
     #[test]
