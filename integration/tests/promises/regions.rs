@@ -104,15 +104,19 @@ fn drivers_keep_their_connection_string() {
                     .await?;
             }
             let (observer, directory) = (regions.app(East).session().await?, tempfile::tempdir()?);
-            observer.run("DROP TABLE IF EXISTS turns; CREATE TABLE turns (driver text, session int, turn int, step text)").await?;
+            observer.run("DROP TABLE IF EXISTS turns; CREATE TABLE turns (driver text, session int, turn int, step text, \
+                at timestamptz DEFAULT clock_timestamp())").await?;
             let (stop, sessions) = (
                 directory.path().join("stop"),
                 4 * programs.iter().map(|of| of.drivers.len()).sum::<usize>(),
             );
             let at_work = async || {
-                observer.run("DELETE FROM turns").await?;
+                // The programs count their rows, so none may be deleted.
+                let now = observer.value("SELECT now()").await?.context("no time")?;
+                let writers =
+                    format!("SELECT count(DISTINCT (driver, session)) FROM turns WHERE at > '{now}'");
                 wait::until("all sessions write", SETTLE_LIMIT, async || {
-                    let found = observer.value("SELECT count(DISTINCT (driver, session)) FROM turns").await?;
+                    let found = observer.value(&writers).await?;
                     Ok(if found == Some(sessions.to_string()) { Ok(()) } else { Err(found) })
                 })
                 .await
@@ -138,14 +142,19 @@ fn drivers_keep_their_connection_string() {
                 programs.iter().map(|of| of.run(&url, &stop, 2 * SETTLE_LIMIT)),
             );
             let (outputs, outcome) = tokio::join!(running, meanwhile);
+            let mut written = 0;
             for output in outputs? {
                 eprintln!("{output}");
                 let all: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&output)?;
                 let is_unharmed =
                     |seen: &serde_json::Value| seen["alive"] == 4 && seen["errors"] == serde_json::json!({});
                 ensure!(all.values().all(is_unharmed), "{output}");
+                written += all.values().filter_map(|seen| seen["written"].as_u64()).sum::<u64>();
             }
             outcome?;
+            let kept: u64 =
+                observer.value("SELECT count(*) FROM turns").await?.context("no count")?.parse()?;
+            ensure!(written > 0 && kept >= written, "{written} rows were committed, and {kept} are there");
         }
         Ok(())
     });
