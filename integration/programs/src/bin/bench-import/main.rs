@@ -73,5 +73,5 @@ async fn run(args: Args) -> anyhow::Result<()> {
         ours / theirs
     );
     println!("{report}");
-    args.document.map_or(Ok(()), |path| document::write(&path, &report, "", began.elapsed()))
+    args.document.map_or(Ok(()), |path| document::write(&path, &report, "its pg_dump", began.elapsed()))
 }
