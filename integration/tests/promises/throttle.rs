@@ -146,6 +146,17 @@ fn the_databases_of_a_server_share_its_budget_and_its_cpus() {
 #[test]
 #[ignore = "make test-all"]
 fn without_cgroups_priorities_and_the_queue_share_the_cpus() {
+    // Priorities count only within a CPU group, such as a container's; see the script.
+    const IS_IN_GROUP: &str = "QUORATE_TEST_IN_CPU_GROUP";
+    if std::env::var_os(IS_IN_GROUP).is_none() {
+        let script = quorate_integration::binaries::sources().join("../scripts/in-cpu-group");
+        let mut again = std::process::Command::new(script);
+        again.arg(std::env::current_exe().unwrap()).env(IS_IN_GROUP, "yes");
+        again.args(["--ignored", "--nocapture", "throttle::without_cgroups_priorities"]);
+        let output = again.stderr(std::process::Stdio::inherit()).output().unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
     // The demo's file has no line for `processors` to replace.
     with_cluster(three_patient_nodes(&[("cgroups", "false\nprocessors = 1")]), async |cluster| {
         let tenant = Tenant::of(cluster).await?;
