@@ -20,6 +20,7 @@ mod remote_archive;
 mod sender;
 mod service;
 mod sessions;
+mod splice;
 mod state;
 mod status;
 mod wire;

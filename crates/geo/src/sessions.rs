@@ -208,7 +208,7 @@ pub async fn splice(
     };
     let carry = async {
         wire::write(link, &wire::join(&Done, &[])).await?;
-        tokio::io::copy_bidirectional_with_sizes(link, &mut gate, BUFFER_BYTES, BUFFER_BYTES).await
+        crate::splice::splice(link, &mut gate, BUFFER_BYTES).await
     };
     tokio::select! { _ = carry => Ok(()), () = left => Ok(()) }
 }
