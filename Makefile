@@ -32,7 +32,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo bench-import restores
+.PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo bench-import bench-tenants restores
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -180,3 +180,8 @@ bench-import: ## a report: an import of 2 GB beside pg_dump and pg_restore, to i
 	@scripts/setup --no-python
 	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-import
 	$(CARGO_TARGET_DIR)/release/bench-import $(if $(N),--megabytes $(N),--document integration/benchmarks/import.md)
+
+bench-tenants: ## a report: a unit applied to 1,000 tenants that sleep, and a node replaced, to integration/benchmarks (N=50: tenants, only shown)
+	@scripts/setup --no-python
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-tenants
+	$(CARGO_TARGET_DIR)/release/bench-tenants $(if $(N),--tenants $(N),--document integration/benchmarks/tenants.md) $(ARGS)

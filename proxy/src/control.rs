@@ -77,6 +77,17 @@ impl SessionControl {
         (killed, silent)
     }
 
+    /// The sessions of all nodes that could do without their backends, and the state of one that could not.
+    pub async fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
+        let (mut answers, mut all) = (self.ask_all(ProxyRequest::Movable { database }), (0, None));
+        while let Some((_, answer)) = answers.next().await {
+            if let Some(ProxyResponse::Movable { count, pinned }) = answer {
+                all = (all.0 + count, all.1.or(pinned));
+            }
+        }
+        all
+    }
+
     /// Later calls are ignored.
     pub fn set_server_agent(&self, agent: Arc<dyn crate::ServerAgent>) {
         let _ = self.0.server_agent.set(agent);

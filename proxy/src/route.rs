@@ -213,6 +213,10 @@ pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocati
     }
 }
 
+pub fn is_asleep(map: &PartitionMap, database: DatabaseId) -> bool {
+    map.databases.get(&database).is_some_and(Database::is_asleep)
+}
+
 /// The name of the database's phase, for errors.
 pub fn phase_of(map: &PartitionMap, database: DatabaseId) -> &'static str {
     map.databases.get(&database).map_or("dropped", |d| if map.is_closed(d) { CLOSED } else { d.phase.name() })

@@ -96,6 +96,14 @@ pub enum ProxyRequest {
         database: DatabaseId,
         listener: u64,
     },
+    /// Asks which of the sessions that entered here could do without their backends.
+    Movable {
+        database: DatabaseId,
+    },
+    /// From the other region, for a client that has proved its password.
+    Wake {
+        database: DatabaseId,
+    },
 }
 
 impl ProxyRequest {
@@ -133,8 +141,15 @@ pub enum ProxyResponse {
     Killed(u64),
     /// With the server's sessions. Since 0.9.
     BudgetFull(u64),
-    /// The answer to a question is no. Since 0.9.
+    /// The answer to a question is no. Since 0.9, like those below.
     No,
+    /// So many sessions have a backend, and a state that can be restored. `pinned` is what one of the others has.
+    Movable {
+        count: u32,
+        pinned: Option<String>,
+    },
+    /// To the other region: nothing was asked, because the database sleeps.
+    Asleep,
 }
 
 impl ProxyResponse {

@@ -40,6 +40,8 @@ pub struct SessionHandle {
     /// The request in flight was admitted under a mode that restricts writes.
     restricted: AtomicBool,
     killed: AtomicBool,
+    /// Between requests: it is in a transaction, or has state that another backend would lack.
+    needs_backend: AtomicBool,
 }
 
 /// A session's request number and whether that request is in flight.
@@ -49,6 +51,10 @@ pub struct Activity(u64);
 impl Activity {
     pub fn new(requests: u64, busy: bool) -> Self {
         Activity(requests << 1 | u64::from(busy))
+    }
+
+    pub fn requests(self) -> u64 {
+        self.0 >> 1
     }
 
     pub fn is_busy(self) -> bool {
@@ -205,6 +211,15 @@ impl SessionHandle {
 
     pub fn set_backend(&self, backend: Option<BackendId>) {
         *self.backend.lock() = backend;
+    }
+
+    #[inline]
+    pub fn set_needs_backend(&self, needs: bool) {
+        self.needs_backend.store(needs, Ordering::Release);
+    }
+
+    pub fn needs_backend(&self) -> bool {
+        self.activity().is_busy() || self.needs_backend.load(Ordering::Acquire)
     }
 
     pub fn set_pinned(&self, why: Option<String>) {

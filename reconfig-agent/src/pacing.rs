@@ -11,8 +11,9 @@ pub fn push_interval(map: &PartitionMap) -> Duration {
 
 /// Whether more has changed than the positions and counts, which move all the time in a healthy replica.
 pub fn is_news(before: &ReplicaReport, now: &ReplicaReport) -> bool {
-    let state =
-        |r: &ReplicaReport| (r.role, r.promise, r.streaming, r.gate, r.pid, r.position.map(|p| p.epoch));
+    let state = |r: &ReplicaReport| {
+        (r.role, r.promise, r.streaming, r.gate, r.pid, r.position.map(|p| p.epoch), r.details.sleep_offer)
+    };
     before.run != now.run
         || state(before) != state(now)
         || !now.is_healthy() && before.position != now.position

@@ -45,7 +45,7 @@ pub fn users(map: &PartitionMap, node: NodeId) -> Option<String> {
     Some(match servers <= users {
         true => "own".to_owned(),
         false => format!(
-            "shared by some: {users} users for {servers} servers; hint: run make-users with a larger number"
+            "shared by some: {users} users for {servers} servers; hint: the node's log tells why it made no more"
         ),
     })
 }

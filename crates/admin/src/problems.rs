@@ -9,7 +9,7 @@ use quorate_model::backups::ArchiveRecord;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
     Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
-    ReplicaReport, ReplicaState, SettingOwner, Wraparound,
+    ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
@@ -108,6 +108,7 @@ pub struct ClusterSurvey<'a> {
     pub pauses: &'a BTreeMap<NodeId, NodePauses>,
     pub has_majority: bool,
     pub replace_after_ms: u64,
+    pub now_ms: u64,
 }
 
 impl ClusterSurvey<'_> {
@@ -174,6 +175,12 @@ impl ClusterSurvey<'_> {
     }
 
     fn works(&self, database: &Database, replica: ReplicaId) -> bool {
+        if self.map.is_dormant(database, self.now_ms) {
+            let has_failed =
+                self.reports.get(&replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)));
+            return !has_failed
+                && database.node_of(replica).is_some_and(|node| self.disks.contains_key(&node));
+        }
         self.reports.get(&replica).is_some_and(|report| match replica == database.current.primary {
             true => report.is_healthy(),
             false => follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() }),
@@ -198,6 +205,9 @@ impl ClusterSurvey<'_> {
                 "closed",
                 format!("an answer of region {}; see SHOW GEO", geo.region),
             ));
+        }
+        if self.map.is_dormant(database, self.now_ms) {
+            return damage.or_else(|| self.of_sleeper(database));
         }
         if matches!(
             database.phase,
@@ -253,6 +263,20 @@ impl ClusterSurvey<'_> {
             .or(self.own_suspension(database).then(|| SUSPENDED.to_owned()))
             .or(database.current.is_single().then(|| quorate_model::configuration::SINGLE_COPY.to_owned()));
         notes.map(|note| complaint(Severity::Note, "open", note))
+    }
+
+    fn of_sleeper(&self, database: &Database) -> Option<Complaint> {
+        let working = self.working_copies(database);
+        if !self.has_majority {
+            return Some(complaint(Severity::Critical, "asleep", "a majority of nodes, for a wake"));
+        }
+        if working < database.copies as usize {
+            let severity =
+                if working > database.current.k as usize { Severity::Degraded } else { Severity::Critical };
+            return Some(complaint(severity, "asleep", self.missing_copies(database)));
+        }
+        let (_, detail) = of_archive(database, self.map.backups.written(database.id)?)?;
+        Some(complaint(Severity::Degraded, "asleep", format!("{detail}; see SHOW BACKUPS")))
     }
 
     fn wraparound(&self, database: &Database) -> Option<Complaint> {

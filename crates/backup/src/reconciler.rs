@@ -22,7 +22,8 @@ const RESERVE_BYTES: u64 = 20 << 30;
 /// The record, while this replica is a part of a database that is in service.
 fn served<'m>(map: &'m PartitionMap, instance: &Instance) -> Option<&'m Database> {
     let database = map.databases.get(&instance.database())?;
-    let is_served = !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following);
+    let is_served =
+        !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following | Phase::Asleep);
     (is_served && database.copies().any(|replica| replica == instance.replica())).then_some(database)
 }
 

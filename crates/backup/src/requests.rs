@@ -3,6 +3,7 @@
 use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
 use crate::context::{BackupNode, shortened};
 use quorate_archive::error::ArchiveError;
+use quorate_model::sleep::WakeCause;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
 use quorate_transport::{Service, decode, encode};
 use serde::de::DeserializeOwned;
@@ -17,6 +18,7 @@ pub const QUICK: Duration = Duration::from_secs(3);
 pub const FLUSH_LIMIT: Duration = Duration::from_secs(10);
 pub const PROBE_LIMIT: Duration = Duration::from_secs(15);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(130);
+const WAKE_POLL: Duration = Duration::from_millis(100);
 
 /// Each is answered by a `Result` with the named type, or a text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,12 +77,28 @@ impl BackupNode {
             .map_err(|error| unreachable(error.0))?
     }
 
+    /// Wakes a database that sleeps.
+    async fn until_awake(&self, id: DatabaseId) {
+        let is_dormant = || {
+            let map = self.map();
+            map.databases.get(&id).is_some_and(|database| map.is_dormant(database, quorate_clock::unix_ms()))
+        };
+        let until = tokio::time::Instant::now() + FLUSH_LIMIT;
+        while is_dormant() && tokio::time::Instant::now() < until {
+            self.parts.agent.request_wake(id, WakeCause::Order);
+            tokio::time::sleep(WAKE_POLL).await;
+        }
+    }
+
     pub async fn ask_primary<T: DeserializeOwned>(
         &self,
         database: DatabaseId,
         request: &BackupRequest,
         limit: Duration,
     ) -> Result<T, String> {
+        if !matches!(request, BackupRequest::Assignment(_) | BackupRequest::Report { .. }) {
+            self.until_awake(database).await;
+        }
         let node = self.map().databases.get(&database).and_then(|database| database.primary_node());
         self.ask(node.ok_or("the database has no primary now")?, request, limit).await
     }
@@ -127,6 +145,11 @@ impl Backups {
     /// Waits until every commit that has been acknowledged can be restored, by its time too.
     pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
         self.0.flush(database).await
+    }
+
+    /// The job that runs for a database whose primary is on this node.
+    pub fn job_of(&self, database: DatabaseId) -> Option<String> {
+        self.0.kept_primary(database)?.roster.lock().status(quorate_clock::unix_ms()).doing
     }
 
     pub async fn checkpoint(&self, database: DatabaseId) -> Result<(), String> {

@@ -8,8 +8,7 @@ use quorate_model::{Database, Lsn};
 pub const USUAL_REPLAY_RATE: u64 = 32_000_000;
 /// Bytes a second for the files of a base backup, from a store and from node to node.
 pub const USUAL_COPY_RATE: u64 = 150_000_000;
-/// Retention can delete nothing that is newer than the last base.
-const BASE_AT_LEAST_EVERY_MS: u64 = 7 * 86_400_000;
+
 /// A database that is dropped at once, as by a test suite, is spared its proof.
 const FIRST_PROOF_AFTER_MS: u64 = 3_600_000;
 
@@ -17,10 +16,6 @@ const FIRST_PROOF_AFTER_MS: u64 = 3_600_000;
 pub fn is_base_damaged(record: &ArchiveRecord) -> bool {
     let base = record.contents.as_ref().and_then(|contents| contents.base);
     record.proof.as_ref().is_some_and(|proof| proof.failure.is_some() && Some(proof.base) == base)
-}
-
-pub fn is_asked_for(record: &ArchiveRecord, kind: RequestedJobKind) -> bool {
-    record.requested(kind).asked > record.requested(kind).answered
 }
 
 /// `end` is how far the log is archived, and `size_bytes` the size of the data.
@@ -42,7 +37,7 @@ pub fn is_due(
             is_base_damaged(record)
                 || record.base_errand.error.is_some()
                 || end.since(base.end) > rate.saturating_mul(replay_ms) / 1_000
-                || has_passed(base.finished_ms, BASE_AT_LEAST_EVERY_MS.min(policy.keep_ms / 2))
+                || has_passed(base.finished_ms, policy.base_every_ms())
         }
         (RequestedJobKind::Proof, _, None) => false,
         // The base may be replaced more often than that, so the age is the archive's.
@@ -55,7 +50,7 @@ pub fn is_due(
         }
         (RequestedJobKind::Proof, Some(proof), Some(every_ms)) => has_passed(proof.at_ms, every_ms),
     };
-    by_itself || is_asked_for(record, kind)
+    by_itself || record.is_asked_for(kind)
 }
 
 #[cfg(test)]

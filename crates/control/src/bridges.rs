@@ -103,6 +103,10 @@ impl GateControl for GateBridge {
         (gate.report(), gate.sessions())
     }
 
+    fn uses(&self, database: DatabaseId) -> Option<u64> {
+        self.gates.find(database)?.uses()
+    }
+
     fn renew_leases(&self) {
         if let Some(ring) = self.ring.get() {
             ring.renew_now();

@@ -7,6 +7,7 @@
 pub mod bridges;
 
 use bridges::{EvidenceBridge, GateBridge, LeaseBridge, MapBridge};
+use quorate_model::sleep::WakeCause;
 use quorate_model::{Command, NodeRecord};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
@@ -56,6 +57,8 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
 
     let agent = Agent::start(node, host, shared_map, leader, peers, bridge, stop);
     gates.set_evidence(Arc::new(EvidenceBridge(agent.clone())));
+    let waker = agent.clone();
+    gates.set_waker(Box::new(move |database| waker.request_wake(database, WakeCause::Use)));
     agent.serve(coordinator);
     // The ring grants and asks for leases from here on.
     let _ = leases.0.set(agent.clone());

@@ -148,7 +148,12 @@ impl Layout<'_> {
 
     fn is_left_on(&self, database: usize, node: usize, goal: DrainGoal) -> bool {
         let entry = &self.databases[database];
-        if goal == DrainGoal::Restart { entry.has_primary_on(node) } else { entry.nodes.contains(&node) }
+        let is_asleep = || self.map.databases.get(&entry.id).is_some_and(Database::is_asleep);
+        if goal == DrainGoal::Restart {
+            entry.has_primary_on(node) && !is_asleep()
+        } else {
+            entry.nodes.contains(&node)
+        }
     }
 
     /// The databases for which a drain still has to begin a step: primaries first, then the largest.
@@ -225,7 +230,7 @@ impl Layout<'_> {
             goal == DrainGoal::Empty
                 || record.is_some_and(|record| {
                     // A switchover is over when the database is open again.
-                    record.node_of(record.current.primary) == Some(id)
+                    record.node_of(record.current.primary) == Some(id) && !record.is_asleep()
                         || was_here(&record.id) && record.operation.is_some()
                 })
         };

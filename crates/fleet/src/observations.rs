@@ -59,7 +59,8 @@ impl Observations {
         let mut nodes: BTreeMap<NodeId, NodeObservation> =
             nodes.into_iter().map(|(node, disk)| (node, disk.map(of_disk).unwrap_or_default())).collect();
         let of_database = |database: &Database| {
-            let mut seen = DatabaseObservation::default();
+            let mut seen =
+                DatabaseObservation { bytes: map.slept_bytes(database).unwrap_or(0), ..Default::default() };
             for (id, replica) in database.replicas.iter().filter(|(id, _)| !database.is_quarantined(**id)) {
                 let Some(node) = nodes.get_mut(&replica.node) else {
                     seen.unready.push((replica.node, CopyCondition::Unwell));
@@ -90,6 +91,10 @@ fn of_disk(disk: &DiskReport) -> NodeObservation {
 /// `None` for a copy that is ready.
 fn condition(database: &Database, id: ReplicaId, report: Option<&ReplicaReport>) -> Option<CopyCondition> {
     let is_member = database.current.contains(id);
+    if database.is_asleep() {
+        return (!is_member || report.is_some_and(|report| matches!(report.run, RunState::Failed(_))))
+            .then_some(CopyCondition::Unwell);
+    }
     let is_ready = report.is_some_and(|report| match id == database.current.primary {
         true => report.run.is_responsive() && report.role == InstanceRole::Primary,
         false => (is_member || database.is_following()) && follows(database, report),

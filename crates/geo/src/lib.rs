@@ -39,6 +39,12 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 impl Geo {
+    /// Whether copies in the other region are fetching WAL before `end` from a primary on this node.
+    pub fn is_catching_up(&self, database: quorate_model::DatabaseId, end: quorate_model::Lsn) -> bool {
+        let sent = self.0.node.get().and_then(|node| node.sent.lock().get(&database).cloned());
+        sent.is_some_and(|sent| sent.copies.lock().lacks(end, context::monotonic_ms()))
+    }
+
     /// Follows, serves and switches servers until `stop`. Before this, the node answers only calls about pairing.
     pub fn start(&self, parts: GeoParts, stop: &CancellationToken) {
         let node = self.0.node.get_or_init(|| Arc::new(GeoNode::new(self.0.link.clone(), parts))).clone();

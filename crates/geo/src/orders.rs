@@ -153,7 +153,10 @@ pub async fn force(node: &GeoNode, server: ServerId) -> Result<Vec<ForcedDatabas
     };
     node.propose("force", command).await.map_err(sql_error)?;
     let is_open = |map: &Arc<PartitionMap>| {
-        map.geo_databases(server).all(|of| matches!(of.phase, Phase::Stable | Phase::Joint | Phase::Creating))
+        map.geo_databases(server).all(|of| {
+            matches!(of.phase, Phase::Stable | Phase::Joint | Phase::Creating)
+                || map.is_dormant(of, quorate_clock::unix_ms())
+        })
     };
     let _ = timeout(OPEN_LIMIT, async { node.link.map.watch().wait_for(is_open).await.is_ok() }).await;
     let after = node.map();

@@ -10,6 +10,7 @@ use quorate_archive::log::local::LocalLog;
 use quorate_archive::names::segment_end;
 use quorate_archive::store::ListedFile;
 use quorate_clock::unix_ms;
+use quorate_model::sleep::{SLEPT_END, WakeCause};
 use quorate_model::usage::UsageCounter;
 use quorate_model::{Database, DatabaseId, Lsn, PartitionMap, Phase, Timeline};
 use quorate_reconfig_agent::instance::Instance;
@@ -84,9 +85,44 @@ async fn sample(
     last.filter(|(_, of, _)| *of == term).map(|(.., sample)| sample)
 }
 
+/// The map answers a copy that has every commit. One that lacks some wakes the database.
+async fn while_asleep(node: &GeoNode, database: &Database, request: &WalRequest) -> Answered {
+    let end = Lsn(node.map().database_value(database.id, &SLEPT_END).ok_or_else(|| later(MOVED))?);
+    let present = database.lineage.last().map(|entry| entry.timeline);
+    if request.from < end || Some(request.timeline) != present {
+        node.parts.agent.request_wake(database.id, WakeCause::Repair);
+        return Err(later("it is waking"));
+    }
+    let sleeps_on = |map: &PartitionMap| {
+        map.databases.get(&database.id).is_some_and(|now| now.is_asleep() && now.epoch == database.epoch)
+    };
+    let mut watch = node.link.map.watch();
+    let _ = tokio::time::timeout(IDLE_ANSWER, watch.wait_for(|map| !sleeps_on(map))).await.is_ok();
+    // This node's map may not show a wake yet.
+    let whole_until_ms = unix_ms();
+    if !node.link.catches_up().await || !sleeps_on(&node.map()) {
+        return Err(later(MOVED));
+    }
+    let roles = node.map().tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
+    let (timeline, sample) = (request.timeline, Some(HeldWal { flushed: end, whole_until_ms }));
+    let answer = WalAnswer {
+        timeline,
+        history: None,
+        end: request.from,
+        is_gone: false,
+        sample,
+        now_ms: unix_ms(),
+        roles,
+    };
+    Ok((RegionResponse::Wal(answer), codec::encode("WAL", &[], None).map_err(later)?.into()))
+}
+
 pub async fn wal(node: &GeoNode, asked: &Database, request: WalRequest) -> Answered {
     let sent = node.sent.lock().entry(asked.id).or_default().clone();
     sent.copies.lock().note(request.replica, request.holds, monotonic_ms());
+    if asked.is_asleep() {
+        return while_asleep(node, asked, &request).await;
+    }
     wait_for_wal(node, asked, &request).await;
     let map = node.map();
     let database = map
@@ -145,7 +181,8 @@ pub fn offer(node: &GeoNode, map: &PartitionMap, database: &Database) -> Answere
     let (archive, keys) =
         (shared(node, map, database)?, node.parts.backups.archive_keys(map, database).map_err(later)?);
     let size_bytes =
-        node.parts.agent.instance(database.current.primary).map_or(0, |instance| instance.size_bytes());
+        node.parts.agent.instance(database.current.primary).map(|instance| instance.size_bytes());
+    let size_bytes = size_bytes.or(map.slept_bytes(database)).unwrap_or(0);
     let offer = ArchiveOffer {
         folder: archive.folder,
         branch: archive.branch,

@@ -196,8 +196,9 @@ impl RegionService {
             RegionRequest::Database { id, call } => {
                 let (map, id) = self.owned(node, &region, &id).await?;
                 let database = &map.databases[&id];
-                let primary =
-                    database.node_of(database.current.primary).filter(|primary| *primary != self.link.node);
+                let primary = database
+                    .node_of(database.current.primary)
+                    .filter(|primary| *primary != self.link.node && !database.is_asleep());
                 match (call, primary.filter(|_| matches!(caller, RegionCaller::Key(_)))) {
                     (DatabaseCall::Wal(_) | DatabaseCall::Archive, Some(primary)) => {
                         forward(node, (primary, id), region, &message).await.map(Some)

@@ -10,6 +10,7 @@ use crate::wire::RegionResponse::{Done, Later, Refused};
 use crate::wire::{self, DatabaseCall, RegionRequest, RegionResponse};
 use bytes::Bytes;
 use quorate_model::map::RESERVED_LOGINS;
+use quorate_model::sleep::WakeCause;
 use quorate_model::{Database, NodeId, PartitionMap, ServerId, SqlError};
 use quorate_proxy::codec::gate_message::GateHandshake;
 use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
@@ -36,6 +37,7 @@ fn database_of(question: &mut ProxyRequest) -> Option<&mut quorate_model::Databa
         | ProxyRequest::CancelBackend { database, .. }
         | ProxyRequest::WritesNothing { database, .. }
         | ProxyRequest::XactStatus { database, .. }
+        | ProxyRequest::Wake { database }
         | ProxyRequest::StillServes { database, .. } => Some(database),
         _ => None,
     }
@@ -168,6 +170,11 @@ pub async fn ask(node: &GeoNode, map: &PartitionMap, database: &Database, questi
     let mut question: ProxyRequest = decode(question).map_err(|_| refused())?;
     *database_of(&mut question).ok_or_else(refused)? = database.id;
     match &mut question {
+        ProxyRequest::Role { .. } if database.is_asleep() => {
+            return Ok((Done, encode(&ProxyResponse::Asleep)));
+        }
+        ProxyRequest::CancelBackend { .. } | ProxyRequest::StillServes { .. } => {}
+        _ if database.is_asleep() => node.parts.agent.request_wake(database.id, WakeCause::Use),
         // The follower's record has no terms of its own.
         ProxyRequest::XactStatus { epoch, .. } => *epoch = database.epoch,
         ProxyRequest::Role { name, .. } => name.clone_from(&database.name),
@@ -190,6 +197,9 @@ pub async fn splice(
     let hello = GateHandshake::parse(hello).map_err(|fault| Refused(fault.to_string()))?;
     let hello =
         GateHandshake { database: database.id, epoch: database.epoch, name: database.name.clone(), ..hello };
+    if database.is_asleep() {
+        node.parts.agent.request_wake(database.id, WakeCause::Use);
+    }
     let (to, peers) = (primary_node(map, database)?, &node.parts.peers);
     let opened = match to == node.link.node {
         true => peers.open_here(StreamKind::Gate, encode(&hello)),

@@ -38,6 +38,13 @@ impl KnownCopies {
         self.0.values().filter(|(_, heard_ms)| at_ms.saturating_sub(*heard_ms) < SILENT_MS).count()
     }
 
+    /// Whether one that still asks lacks WAL before `end`.
+    pub fn lacks(&self, end: Lsn, at_ms: u64) -> bool {
+        self.0
+            .values()
+            .any(|(holds, heard_ms)| at_ms.saturating_sub(*heard_ms) < SILENT_MS && holds.flushed < end)
+    }
+
     pub fn held(&self) -> Option<HeldWal> {
         second_best(self.0.values().map(|(holds, _)| *holds))
     }

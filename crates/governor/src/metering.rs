@@ -81,6 +81,13 @@ impl UsageMeter {
                 (usage.shown(Resource::DatabaseSize) >> 10) * stored_ms / 1_000,
             ))
         });
+        let rested_here = map
+            .databases
+            .on_node(self.board.node)
+            .filter(|of| of.is_asleep() && of.node_of(of.current.primary) == Some(self.board.node));
+        amounts.extend(rested_here.filter_map(|of| {
+            Some((of.id, StorageKbSeconds, (map.slept_bytes(of)? >> 10) * stored_ms / 1_000))
+        }));
         let sessions = self.board.gates.sessions.counts().into_iter();
         amounts.extend(sessions.map(|(database, count)| (database, SessionMs, count * elapsed_ms)));
         for (database, traffic) in self.sessions.get().map(SessionControl::traffic_here).unwrap_or_default() {

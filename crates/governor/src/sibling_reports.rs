@@ -36,6 +36,17 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
             let now = map.last_known();
             if !Arc::ptr_eq(&now, &known) {
                 (hosts, known) = (hosts_of(&now, board.node), now);
+                // No primary reports the size of a database that sleeps.
+                let asleep = known.databases.values().filter_map(|of| {
+                    Some(PrimaryUse {
+                        server: of.server,
+                        database: of.id,
+                        size_bytes: known.slept_bytes(of)?,
+                        ..PrimaryUse::default()
+                    })
+                });
+                let report = UseReport { primaries: asleep.collect(), sessions: None };
+                board.with_siblings(|siblings| siblings.record(board.node, report, boot_now() / 1_000_000));
             }
             let exists =
                 |id| known.databases.get(&id).is_some_and(|database| database.phase != Phase::Dropping);

@@ -185,6 +185,8 @@ pub enum Command {
     RecordUsage(crate::usage::UsageBatch),
     Region(crate::regions::RegionCommand),
     Geo(crate::regions::news::GeoCommand),
+    /// Either all take effect, or none.
+    Atomic(Vec<Command>),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -225,7 +227,7 @@ pub enum DatabaseChange {
         coordinator: NodeId,
         missing: Vec<ReplicaId>,
     },
-    /// Stable -> Switching.
+    /// Stable -> Switching. A switch to the primary itself is for sleep.
     Switch {
         coordinator: NodeId,
         to: Option<ReplicaId>,
@@ -250,6 +252,16 @@ pub enum DatabaseChange {
         coordinator: NodeId,
         current: Configuration,
         end: crate::Position,
+    },
+    /// Switching -> Asleep, once the primary has stopped. Since 0.9, like the next.
+    Sleep {
+        offer: crate::sleep::SleepOffer,
+        now_ms: u64,
+    },
+    /// Asleep -> Waking.
+    Wake {
+        cause: crate::sleep::WakeCause,
+        now_ms: u64,
     },
 }
 

@@ -31,7 +31,7 @@ pub mod usage;
 
 pub use access::{AccessCommand, OperatorRole, TlsRule};
 pub use allow::{AllowError, AllowList};
-pub use apply::{check_database_name, check_node_name};
+pub use apply::{check_database_name, check_name, check_node_name};
 pub use backups::BackupCommand;
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
 pub use command::{Command, CommandError, CommandResult, DatabaseChange};
@@ -57,7 +57,8 @@ pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
 pub use operation::{Operation, OperationKind, OperationState, OperationStep, SwitchoverOptions};
 pub use position::{HistoryEntry, Position, Relation};
 pub use queries::{
-    capacity, damage, lookup, needs, parameters, postgres, promises, setting_values, unstored_end, upgrade,
+    capacity, damage, lookup, needs, parameters, postgres, promises, setting_values, sleep, unstored_end,
+    upgrade,
 };
 pub use release::{Feature, Release};
 pub use replication::DatabaseTable;

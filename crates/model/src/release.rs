@@ -49,6 +49,10 @@ features! {
     /// The admin login's further rights, databases that list each other, reads and listeners that outlast a primary, and
     /// databases with one copy.
     Applications: 0, 9, replayed: false;
+    /// Databases that sleep.
+    Sleep: 0, 9, replayed: false;
+    /// Deployment units, and a server that is created with settings.
+    Units: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

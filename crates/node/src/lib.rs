@@ -16,6 +16,7 @@ mod recent_log;
 pub mod restart;
 pub mod rotation;
 mod service_manager;
+mod sleep;
 pub mod telemetry;
 pub mod volumes;
 pub mod watchdog;

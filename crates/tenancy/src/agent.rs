@@ -101,7 +101,7 @@ async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(),
     let own =
         tenancy.map().databases.called(SERVER_DATABASE, Some(server)).first().map(|database| database.id);
     if let Some(own) = own {
-        tenancy.ask_others(server, own, &TenancyRequest::Follow, PATIENCE / 5).await;
+        tenancy.ask_others(server, |other| other.id != own, &TenancyRequest::Follow, PATIENCE / 5).await;
         let _ = tenancy.ask(own, &TenancyRequest::Follow, Instant::now() + PATIENCE).await;
     }
     Ok(())
@@ -127,8 +127,9 @@ async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Ou
     };
     // So that the next login here knows the role's server and password.
     let _ = tenancy.current_map().await;
-    for (name, answer) in tenancy.ask_others(by.server, by.database, &TenancyRequest::Follow, PATIENCE).await
-    {
+    // Those that sleep follow before their next login.
+    let is_meant = |other: &quorate_model::Database| other.id != by.database && !other.is_asleep();
+    for (name, answer) in tenancy.ask_others(by.server, is_meant, &TenancyRequest::Follow, PATIENCE).await {
         match answer {
             Ok(other) => outcome
                 .warnings

@@ -43,3 +43,18 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_p
     tokio::spawn(stop.clone().run_until_cancelled_owned(reconciler::run(tenancy)));
     agent
 }
+
+/// Returns when a primary on this node and the map agree on its server's roles and password.
+pub async fn follow_server(
+    peers: &quorate_transport::Peers,
+    database: quorate_model::DatabaseId,
+) -> Result<(), String> {
+    let request = quorate_transport::encode(&(database, requests::TenancyRequest::Follow));
+    let reply = peers
+        .call(peers.me(), Service::Tenancy, request, requests::PATIENCE)
+        .await
+        .map_err(|error| error.to_string())?;
+    let outcome: Result<errors::Outcome, Told> =
+        quorate_transport::decode(&reply).map_err(|error| error.to_string())?;
+    outcome.map(drop).map_err(|error| error.message)
+}

@@ -56,6 +56,9 @@ impl Tenancy {
             let record = map.databases.get(&database).filter(|record| record.phase != Phase::Dropping);
             let record = record.ok_or_else(|| SqlError::unknown_database("the database has been dropped"))?;
             let left = until.saturating_duration_since(Instant::now());
+            if record.is_asleep() {
+                self.parts.gates.request_wake(database);
+            }
             let error = match record.primary_node() {
                 None => {
                     SqlError::unavailable(format!("database \"{}\" is {}", record.name, record.phase.name()))
@@ -87,16 +90,16 @@ impl Tenancy {
         }
     }
 
-    /// Asks the server's databases but one. Returns the answers with their names.
+    /// Asks those of the server's databases that are meant. Returns the answers with their names.
     pub async fn ask_others(
         &self,
         server: ServerId,
-        but: DatabaseId,
+        is_meant: impl Fn(&Database) -> bool,
         request: &TenancyRequest,
         patience: Duration,
     ) -> Vec<(String, Result<Outcome, SqlError>)> {
         let (map, until) = (self.map(), Instant::now() + patience);
-        let others = map.databases_of(server).filter(|other| other.id != but && is_in_service(other));
+        let others = map.databases_of(server).filter(|other| is_meant(other) && is_in_service(other));
         let mut others =
             Vec::from_iter(others.map(|other| (other.primary().is_none(), other.id, other.name.clone())));
         // Those without a primary must not use up the time of the others.

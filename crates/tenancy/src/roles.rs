@@ -59,7 +59,9 @@ pub async fn follow(
     let roles = Vec::from_iter(dropped.map(|change| change.name));
     if !roles.is_empty() {
         let question = TenancyRequest::Dependents { roles };
-        for (other, answer) in tenancy.ask_others(server, database.id, &question, DEPENDENTS_PATIENCE).await {
+        for (other, answer) in
+            tenancy.ask_others(server, |other| other.id != database.id, &question, DEPENDENTS_PATIENCE).await
+        {
             for SqlError { message: role, .. } in answer.unwrap_or_default().warnings {
                 outcome.warnings.extend(run(client, held.steps_to(&baseline.restoring(&role, &held))).await?);
                 held = HeldRoles::read(client, admin).await?;

@@ -333,6 +333,9 @@ impl StatementRun<'_> {
             return Err(SqlError::not_supported(format!("database \"{name}\" cannot be a template"))
                 .hint("Use template0."));
         }
+        if self.tenancy.map().is_dormant(&source, unix_ms()) {
+            self.tenancy.ask(source.id, &TenancyRequest::Follow, Instant::now() + PATIENCE).await?;
+        }
         Ok(source.id)
     }
 

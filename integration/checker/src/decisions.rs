@@ -43,13 +43,15 @@ pub enum Mutation {
     EndsWithOpenGate,
     /// Nodes that lost their copy of the map vote and elect a stale leader, which loses committed changes.
     ForgetsChanges,
+    /// Every replica that wakes starts as a primary, since all have stopped at the same checkpoint.
+    AllWakeAsPrimaries,
 }
 
 pub const DAEMON: Decisions =
     Decisions { name: "the daemon's decisions", next: decide::next, mutation: Mutation::None };
 
 /// Each mutant must violate an invariant.
-pub const MUTANTS: [Decisions; 19] = [
+pub const MUTANTS: [Decisions; 21] = [
     Decisions { name: "accept F={S1}", next: accept_one_secondary, ..DAEMON },
     Decisions { name: "sync names before Joint", next: names_before_joint, ..DAEMON },
     Decisions { name: "Stable before the barrier", next: stable_before_barrier, ..DAEMON },
@@ -77,6 +79,8 @@ pub const MUTANTS: [Decisions; 19] = [
         next: recover_while_incomplete,
         ..DAEMON
     },
+    Decisions { name: "wake every replica as a primary", mutation: Mutation::AllWakeAsPrimaries, ..DAEMON },
+    Decisions { name: "wake by any one replica", next: wake_by_any_replica, ..DAEMON },
 ];
 
 /// Invents a fence reply with an empty WAL from the old primary as soon as one secondary has replied.
@@ -97,6 +101,16 @@ fn accept_one_secondary(
         }
     }
     decide::next(view, database, &progress)
+}
+
+/// Takes all replicas of a database that slept for equal, so that one secondary suffices.
+fn wake_by_any_replica(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
+    let next = if progress.is_wake() { accept_one_secondary } else { decide::next };
+    next(view, database, progress)
 }
 
 /// Orders the barrier, which sets the new sync names, before the change of voters is recorded.

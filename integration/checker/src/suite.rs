@@ -26,8 +26,8 @@ const REGIONS: &str = "regions";
 const LAST_COPY: &str = "the last copy";
 
 /// The smaller models, which `make test` checks.
-pub const QUICK_MODELS: [&str; 6] =
-    ["failover", "voters change", "late orders", "switchover", LAST_COPY, REGIONS];
+pub const QUICK_MODELS: [&str; 7] =
+    ["failover", "voters change", "late orders", "switchover", "sleep with a fault", LAST_COPY, REGIONS];
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -85,6 +85,7 @@ fn quiet() -> WriteBounds {
         moves: 0,
         forced_recoveries: 0,
         cancels: 0,
+        sleeps: 0,
         faults: 0,
         kinds: TRANSIENT_FAULTS.into(),
         rewinds: false,
@@ -157,6 +158,12 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
                 writes: 1 + some,
                 ..quiet()
             },
+            Vec::new(),
+        ),
+        ("sleep", WriteBounds { sleeps: 1, faults: most, elections: 1 + some, ..quiet() }, Vec::new()),
+        (
+            "sleep with a fault",
+            WriteBounds { voters: 1, copies: 2, sleeps: 1, faults: 1 + some, elections: 1 + some, ..quiet() },
             Vec::new(),
         ),
         ("a move", moved(some), Vec::new()),
@@ -283,6 +290,7 @@ fn describe_bounds(b: &WriteBounds) -> String {
         (b.joins, "changes of voters per term"),
         (b.switchovers, "switchovers"),
         (b.moves, "moves"),
+        (b.sleeps, "sleeps"),
         (b.forced_recoveries, "forced recoveries"),
         (b.cancels, "operations cancelled"),
     ] {
@@ -399,6 +407,10 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
         ),
         "recover by force from an incomplete copy as it is" => begun(last_copy(), HEAL_LAST_COPY_ONE_IN),
         "obey a replaced executor" => (WriteBounds { cancels: 0, ..moved(0) }, Vec::new(), 0),
+        "wake every replica as a primary" => {
+            (WriteBounds { voters: 1, copies: 2, sleeps: 1, writes: 0, ..quiet() }, Vec::new(), 0)
+        }
+        "wake by any one replica" => (WriteBounds { sleeps: 1, writes: 0, ..suspect }, Vec::new(), 0),
         _ => (suspect, Vec::new(), 0),
     };
     WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, mutant) }

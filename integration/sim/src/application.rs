@@ -60,7 +60,7 @@ impl Application {
         let mut known = Vec::new();
         loop {
             sleep(dice.millis(5, 60)).await;
-            if !*self.working.borrow() {
+            if !*self.working.borrow() || *self.conditions.lull.borrow() {
                 continue;
             }
             let Some(&entry) = dice.pick(&self.nodes) else { return };
@@ -102,7 +102,7 @@ impl Application {
         }
         while !client.is_closed() && !dice.chance(DISCONNECT_PERMILLE) {
             sleep(dice.millis(5, 60)).await;
-            if !*self.working.borrow() {
+            if !*self.working.borrow() || *self.conditions.lull.borrow() {
                 return;
             }
             match dice.pick(known).copied().filter(|_| dice.chance(400)) {

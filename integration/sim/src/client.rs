@@ -90,7 +90,12 @@ impl SimClientHandler {
                 Some((node, epoch)) => {
                     self.forward_to_gate(node, SimRequest { to_gate: Some(epoch), ..ask.clone() }).await
                 }
-                None => SimReply::Refused,
+                None => {
+                    if quorate_proxy::route::is_asleep(&self.map.borrow(), ask.database) {
+                        self.gates.request_wake(ask.database);
+                    }
+                    SimReply::Refused
+                }
             };
             if outcome != SimReply::Refused {
                 return outcome;
@@ -219,7 +224,7 @@ impl SimClient {
         let mut dice = self.conditions.dice();
         loop {
             sleep(dice.millis(5, 60)).await;
-            if !*self.working.borrow() {
+            if !*self.working.borrow() || *self.conditions.lull.borrow() {
                 continue;
             }
             let key = dice.below(KEYS as u64) as usize;

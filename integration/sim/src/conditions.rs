@@ -37,6 +37,8 @@ pub enum PlantedBug {
     UnpromisedCopy,
     /// A re-elected primary counts leases by the record of its election, which names the former voters.
     OldVotersCount,
+    /// A standby that goes to sleep writes a checkpoint of its own.
+    StandbyCheckpoints,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ impl DiskFault {
 
 pub struct Conditions {
     pub plant: Option<PlantedBug>,
+    /// Clients begin nothing, and idle primaries offer to sleep.
+    pub lull: tokio::sync::watch::Sender<bool>,
     inner: Mutex<Inner>,
 }
 
@@ -82,7 +86,7 @@ impl Conditions {
             slow_replay: BTreeSet::new(),
             bad_disks: BTreeMap::new(),
         };
-        Conditions { plant, inner: Mutex::new(inner) }
+        Conditions { plant, lull: tokio::sync::watch::Sender::new(false), inner: Mutex::new(inner) }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {

@@ -18,6 +18,7 @@ mod clock;
 mod conditions;
 mod dice;
 mod faults;
+mod lull;
 mod net;
 mod node;
 mod oracle;

@@ -333,6 +333,7 @@ impl Boot {
         };
         let agent = control::start(ground, stop.clone()).await?;
         peers.register(client::SERVICE, Arc::new(door));
+        tokio::spawn(crate::lull::offer_sleep(agent.clone(), gates.clone(), self.context.conditions.clone()));
         let config = ProxyConfig { hold: HOLD, ..ProxyConfig::new(id, net::address(id)) };
         let entry = InMemoryProxy::start(config, view, peers.clone(), gates, stop.clone());
         let sessions =

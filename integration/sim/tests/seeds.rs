@@ -133,6 +133,11 @@ fn a_gate_left_open_during_a_stop_is_found() {
 }
 
 #[test]
+fn a_standby_that_writes_before_its_sleep_is_found() {
+    finds_in("sleep", "standby-checkpoints", "log-matching");
+}
+
+#[test]
 fn a_primary_that_survives_alone_gets_new_replicas() {
     assert!(passes(1, "lone-survivor"));
 }

@@ -368,6 +368,15 @@ impl Gate {
         self.inner.lock().sessions.len() as u32
     }
 
+    /// A number that changes with every session and request. `None` while a request is in flight.
+    pub fn uses(&self) -> Option<u64> {
+        let inner = self.inner.lock();
+        let mut all = inner.sessions.values().map(|slot| slot.activity());
+        all.try_fold(inner.next_session << 32, |sum, activity| {
+            (!activity.is_busy()).then(|| sum.wrapping_add(activity.requests()))
+        })
+    }
+
     pub fn is_leased(&self) -> bool {
         boot_now() < self.lease_until.load(Ordering::SeqCst)
     }

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 pub struct Gates {
     gates: Mutex<BTreeMap<DatabaseId, Arc<Gate>>>,
     evidence: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
+    waker: OnceLock<Box<dyn Fn(DatabaseId) + Send + Sync>>,
     /// Wakes the audit when a gate opens.
     pub(super) opened: Arc<Notify>,
     pub workers: Arc<Workers>,
@@ -21,13 +22,30 @@ pub struct Gates {
 
 impl Gates {
     pub fn new() -> Arc<Gates> {
-        let (gates, evidence, opened, sessions) = Default::default();
-        Arc::new(Gates { gates, evidence, opened, workers: Workers::new(quorate_clock::boot_now), sessions })
+        let (gates, evidence, waker, opened, sessions) = Default::default();
+        Arc::new(Gates {
+            gates,
+            evidence,
+            waker,
+            opened,
+            workers: Workers::new(quorate_clock::boot_now),
+            sessions,
+        })
     }
 
     /// Sets the source of confirmations and evidence for all gates. Later calls are ignored.
     pub fn set_evidence(&self, evidence: Arc<dyn QuorumChecks>) {
         let _ = self.evidence.set(evidence);
+    }
+
+    /// Later calls are ignored.
+    pub fn set_waker(&self, waker: Box<dyn Fn(DatabaseId) + Send + Sync>) {
+        let _ = self.waker.set(waker);
+    }
+
+    /// Asks the map to wake a database, wherever its replicas are. The caller repeats it while that sleeps.
+    pub fn request_wake(&self, database: DatabaseId) {
+        self.waker.get().inspect(|wake| wake(database));
     }
 
     /// The gate of that database; a new one is closed.

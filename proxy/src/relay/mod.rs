@@ -327,6 +327,12 @@ impl Relay {
     #[inline]
     fn note_activity(&mut self) {
         let activity = Activity::new(self.tracker.requests(), !self.tracker.is_quiet());
+        if !activity.is_busy() {
+            let tracker = &self.tracker;
+            self.handle.set_needs_backend(
+                tracker.in_transaction() || tracker.holds() && tracker.describe().is_some(),
+            );
+        }
         if activity != self.seen_activity {
             self.seen_activity = activity;
             self.handle.set_activity(activity);

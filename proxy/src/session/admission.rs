@@ -39,6 +39,21 @@ impl ProxyContext {
                 let counted = self.count_for_server(&gate, session, (budget, false)).await;
                 return counted.map_or_else(ProxyResponse::BudgetFull, |()| ProxyResponse::Done);
             }
+            &ProxyRequest::Movable { database } => {
+                let (count, pinned) = self.sessions.movable(database);
+                return ProxyResponse::Movable { count, pinned };
+            }
+            &ProxyRequest::ListenerLeft { database, .. } => {
+                // A replica that wakes may have no gate yet.
+                let map = self.map.borrow();
+                if map
+                    .databases
+                    .get(&database)
+                    .is_some_and(|of| !of.is_asleep() && of.replicas_on(self.config.node).next().is_some())
+                {
+                    self.gates.gate(database);
+                }
+            }
             ProxyRequest::ListSessions(filter) => {
                 let (count, sessions) = self.sessions.list(filter);
                 return ProxyResponse::SessionList { count, sessions };

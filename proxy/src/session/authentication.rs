@@ -16,7 +16,7 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::scram::ScramVerifier;
 use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
-use quorate_model::{DatabaseId, PartitionMap, ServerId, SqlError};
+use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub async fn authenticate(
     if let Some(grant) = shared.tickets.find_login(&startup.user).filter(|_| !startup.replication) {
         return Box::pin(log_in_by_grant(shared, relay, visitor, startup, grant)).await;
     }
-    let proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
+    let mut proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
     Box::pin(wait_for_copy(shared, visitor, startup)).await;
     let (target, ticket) = admissible(shared, visitor, startup)?;
     let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(target.server));
@@ -66,16 +66,22 @@ pub async fn authenticate(
         return Ok(Authenticated { target, defaults: String::new(), operator: Some(ticket.operator) });
     }
     let needs_password = check_server(shared, target.server, &target.user, visitor)?;
-    let asked = Instant::now();
-    let looking = async {
-        tokio::select! {
-            record = role(shared, &target) => Ok(record?),
-            () = relay.client_gone() => Err(LoginFailure(Vec::new())),
+    let mut may_wake = !needs_password || proved.is_some();
+    let record = loop {
+        let asked = Instant::now();
+        let looking = async {
+            tokio::select! { found = role(shared, &target, may_wake) => Ok(found?), () = relay.client_gone() => Err(LoginFailure(Vec::new())), }
+        };
+        let found = visitor.while_placed(looking).await?;
+        // The wait for a primary is not the client's time.
+        visitor.deadline += asked.elapsed();
+        if let RoleLookup::Found(record) = found {
+            break record;
         }
+        let verifier = verifier_in_map(&shared.map.borrow(), target.server, &target.user);
+        shared.door.check_password(&mut relay.client, visitor, claim(verifier)).await?;
+        (proved, may_wake) = (Some(target.server), true);
     };
-    let record = visitor.while_placed(looking).await?;
-    // The wait for a primary is not the client's time.
-    visitor.deadline += asked.elapsed();
     let is_proved = proved == Some(target.server) && record.as_ref().is_some_and(|record| !record.expired);
     if needs_password && proved.is_some() && !is_proved {
         return Err(SqlError::wrong_password(format!(
@@ -120,7 +126,9 @@ async fn log_in_by_grant(
     }
     let target = find().map_err(|error| error.reply())?;
     let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
-    let record = role(shared, &target).await?.ok_or_else(missing)?;
+    let RoleLookup::Found(Some(record)) = role(shared, &target, true).await? else {
+        return Err(missing().into());
+    };
     check_role(shared, &record, &target)?;
     Ok(Authenticated { target, defaults: record.settings, operator: None })
 }
@@ -146,10 +154,8 @@ async fn make_server_database(
     let rule = map.tls_rule(shared.door.rules.tls_rule, Some(server));
     visitor.check_tls(rule)?;
     if check_server(shared, server, &user, visitor)? {
-        let role = || Some(map.tenants.roles.get(&server)?.named(&user)?.1.get(PASSWORD));
-        let stored = if record.admin == user { Some(record.verifier.as_str()) } else { role() };
         let mock = || ScramVerifier::mock(record.verifier.as_bytes(), &user);
-        let verifier = stored.and_then(ScramVerifier::parse).unwrap_or_else(mock);
+        let verifier = verifier_in_map(&map, server, &user).unwrap_or_else(mock);
         let claim = Claim { server: Some(server), role: &user, verifier, rule };
         shared.door.check_password(&mut relay.client, visitor, claim).await?;
     }
@@ -163,6 +169,13 @@ async fn make_server_database(
     visitor.while_placed(making).await?;
     visitor.deadline += asked.elapsed();
     Ok(Some(server))
+}
+
+/// For a login that no instance can check.
+fn verifier_in_map(map: &PartitionMap, server: ServerId, user: &str) -> Option<ScramVerifier> {
+    let record = map.servers.get(&server)?;
+    let role = || Some(map.tenants.roles.get(&server)?.named(user)?.1.get(PASSWORD));
+    ScramVerifier::parse(if record.admin == user { &record.verifier } else { role()? })
 }
 
 /// A database that was just created in the other region is known here a moment later.
@@ -260,13 +273,32 @@ fn check_server(
     })
 }
 
+enum RoleLookup {
+    Found(Option<RoleRecord>),
+    /// The database sleeps, and only a client that has proved its password may wake it.
+    Asleep,
+}
+
 /// Fetches the role from the primary. Few of a database's logins do so at a time, so that thousands that wait for a hung
 /// one cost the nodes no more than a few.
-async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecord>, SqlError> {
+async fn role(shared: &ProxyContext, target: &Target, may_wake: bool) -> Result<RoleLookup, SqlError> {
+    tokio::select! {
+        biased;
+        () = shared.until_asleep(target.database, true), if !may_wake => Ok(RoleLookup::Asleep),
+        found = role_at_primary(shared, target, may_wake) => found,
+    }
+}
+
+async fn role_at_primary(
+    shared: &ProxyContext,
+    target: &Target,
+    may_wake: bool,
+) -> Result<RoleLookup, SqlError> {
     let is_closed = crate::route::phase_of(&shared.map.borrow(), target.database) == crate::route::CLOSED;
     let until =
         Instant::now() + if is_closed { CLOSED_WAIT.min(shared.config.hold) } else { shared.config.hold };
     let mut follow = PrimaryWatcher::for_stranger(shared, target, until);
+    follow.may_wake = may_wake;
     let turns = shared.lookups(target.database);
     // Each holds a place at the door, and the clients of other databases may share its address.
     if Arc::strong_count(&turns) > MAX_WAITING_LOGINS * shared.config.workers.max(1) {
@@ -275,8 +307,11 @@ async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecor
     }
     let _turn = timeout_at(until, turns.acquire()).await.map_err(|_| follow.too_late())?;
     let is_new = |map: &PartitionMap| map.has_flag(target.database, &IS_NEW);
+    // A wake tells whether the database has its server's roles.
+    if follow.primary().await?.node == NodeId::OTHER_REGION && may_wake {
+        let _ = shared.ask(NodeId::OTHER_REGION, ProxyRequest::Wake { database: target.database }).await;
+    }
     if is_new(&shared.map.borrow()) {
-        follow.primary().await?;
         let mut map = shared.map.clone();
         // The admin login can come in without the others.
         let _ = timeout(NEW_DATABASE_WAIT, map.wait_for(|map| !is_new(map))).await.is_ok();
@@ -286,7 +321,11 @@ async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecor
         role: target.user.clone(),
         name: target.name.clone(),
     };
-    let read = |reply| if let ProxyResponse::Role(record) = reply { Some(record) } else { None };
+    let read = |reply| match reply {
+        ProxyResponse::Role(record) => Some(RoleLookup::Found(record)),
+        ProxyResponse::Asleep if !may_wake => Some(RoleLookup::Asleep),
+        _ => None,
+    };
     follow.ask(|_| question.clone(), read).await
 }
 

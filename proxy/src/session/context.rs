@@ -193,6 +193,14 @@ impl ProxyContext {
         }
     }
 
+    /// Returns when the database sleeps, or when it does not.
+    pub async fn until_asleep(&self, database: DatabaseId, is_asleep: bool) {
+        if self.map.clone().wait_for(|map| crate::route::is_asleep(map, database) == is_asleep).await.is_err()
+        {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Reserves memory for one more waiting client of this tenant.
     pub fn hold(&self, server: ServerId) -> Result<WaitPermit<'_>, WaitQueueFull> {
         self.holds.lock().take(server, self.config.max_held_bytes / BUFFER_BYTES)?;

@@ -2,10 +2,14 @@
 
 use super::{ClientSession, Flow};
 use crate::codec::gate_message::StreamEnd;
+use crate::pool::PoolReply;
+use crate::route::is_asleep;
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use quorate_model::settings::MISSED_NOTIFICATIONS;
-use quorate_model::{NodeId, SettingOwner, SqlError};
+use quorate_model::{Epoch, NodeId, SettingOwner, SqlError};
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 #[derive(Clone, Copy, Debug)]
 pub struct ListenerMove {
@@ -13,6 +17,8 @@ pub struct ListenerMove {
     is_announced: bool,
     /// It has got every notification of the former primary.
     has_all: bool,
+    /// The term in which its database went to sleep since.
+    slept_in: Option<Epoch>,
 }
 
 impl ClientSession {
@@ -32,8 +38,11 @@ impl ClientSession {
         let is_announced = matches!(end, StreamEnd::Released | StreamEnd::Cut)
             && !self.shared.is_paused(&self.target)
             && self.has_applications_feature();
-        self.listening =
-            Some(ListenerMove { is_announced, has_all: is_announced && end == StreamEnd::Released });
+        self.listening = Some(ListenerMove {
+            is_announced,
+            has_all: is_announced && end == StreamEnd::Released,
+            slept_in: None,
+        });
         if is_announced {
             self.tell_copies(
                 ProxyRequest::ListenerLeft { database: self.target.database, listener: self._entry.id },
@@ -41,6 +50,50 @@ impl ClientSession {
             );
         }
         is_announced
+    }
+
+    /// Gets the next backend. Listening alone wakes no database, because nothing can be notified while it sleeps.
+    pub(super) async fn attach_listener(&mut self, line: Option<PoolReply>) -> Flow {
+        let (shared, database) = (Arc::clone(&self.shared), self.target.database);
+        let only_listens = self.relay.has_no_request();
+        let attach = async {
+            match line {
+                Some(line) => self.attach_shared(line).await,
+                None => self.attach().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = shared.until_asleep(database, true) => {}
+            next = attach => return next,
+        }
+        let slept_in = Some(self.primary.entered);
+        self.listening = self.listening.map(|listening| ListenerMove { slept_in, ..listening });
+        // Every change of the phase signals the session.
+        let is_gone = poll_fn(|cx| {
+            if self.relay.poll_client_gone(cx).is_ready() {
+                return Poll::Ready(true);
+            }
+            let is_ending = shared.stop.is_cancelled() || self.relay.handle.is_killed();
+            let is_needed = !self.relay.has_no_request() || !is_asleep(&shared.map.borrow(), database);
+            if is_ending || is_needed { Poll::Ready(false) } else { Poll::Pending }
+        });
+        if is_gone.await {
+            return Flow::End;
+        }
+        if !only_listens {
+            let until = tokio::time::Instant::now() + shared.config.hold;
+            let mut watcher = super::primary_watcher::PrimaryWatcher::new(&shared, &self.target, until);
+            tokio::select! {
+                () = shared.until_asleep(database, false) => {}
+                Err(error) = watcher.primary() => return self.denied(error.into()).await,
+            }
+        }
+        // The gates that knew of it are gone.
+        if self.is_announced() && !is_asleep(&shared.map.borrow(), database) {
+            self.tell_copies(ProxyRequest::ListenerLeft { database, listener: self._entry.id }, None);
+        }
+        self.signal_self()
     }
 
     /// Does not wait, since a node may be down.
@@ -68,9 +121,12 @@ impl ClientSession {
 
     /// Called once the next backend listens, so that what the client then reads is complete.
     pub(super) async fn listens_again(&mut self) -> Flow {
-        let Some(ListenerMove { is_announced, has_all }) = self.listening.take() else {
+        let Some(ListenerMove { is_announced, has_all, slept_in }) = self.listening.take() else {
             return Flow::Continue;
         };
+        // The database may have woken and slept again while this node was cut off.
+        let has_all =
+            has_all && slept_in.is_none_or(|term| term.next_primary().same_term(self.primary.entered));
         if is_announced {
             let news =
                 ProxyRequest::ListenerIsBack { database: self.target.database, listener: self._entry.id };

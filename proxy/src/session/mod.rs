@@ -333,9 +333,10 @@ impl ClientSession {
     /// `line`: what the pool has answered a pooled session.
     async fn wait_for_server(&mut self, line: Option<PoolReply>) -> Flow {
         let began = boot_now();
+        // Boxed, because pooled sessions pass here for many of their transactions.
         let next = match line {
+            line if self.listening.is_some() => Box::pin(self.attach_listener(line)).await,
             Some(line) => self.attach_shared(line).await,
-            // Boxed, because pooled sessions pass here for many of their transactions.
             None => Box::pin(self.attach()).await,
         };
         if self.listening.is_some()

@@ -2,12 +2,15 @@
 
 use super::context::{ProxyContext, WaitPermit, WaitQueueFull};
 use crate::config::RETRY_PAUSE;
-use crate::route::{Primary, PrimaryLocation, Target, locate_primary, phase_of};
+use crate::route::{Primary, PrimaryLocation, Target, is_asleep, locate_primary, phase_of};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId, SqlError};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+
+/// The map may have had no leader.
+const WAKE_AGAIN: std::time::Duration = std::time::Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
 pub enum AttachError {
@@ -50,6 +53,8 @@ pub struct PrimaryWatcher<'a> {
     held: Option<WaitPermit<'a>>,
     /// It has a place at the door instead of one of the tenant's.
     is_stranger: bool,
+    /// False until the client has proved who it is.
+    pub may_wake: bool,
     /// Why the last attempt failed.
     why: String,
 }
@@ -65,12 +70,13 @@ impl<'a> PrimaryWatcher<'a> {
             until,
             held: None,
             is_stranger: false,
+            may_wake: true,
             why: String::new(),
         }
     }
 
     pub fn for_stranger(shared: &'a ProxyContext, target: &Target, until: Instant) -> Self {
-        PrimaryWatcher { is_stranger: true, ..PrimaryWatcher::new(shared, target, until) }
+        PrimaryWatcher { is_stranger: true, may_wake: false, ..PrimaryWatcher::new(shared, target, until) }
     }
 
     /// Asks the primary's node, wherever that is, until `read` takes the reply.
@@ -135,8 +141,15 @@ impl<'a> PrimaryWatcher<'a> {
                 PrimaryLocation::Nowhere(_) => {}
             }
             self.begin_hold()?;
-            if !matches!(timeout_at(self.until, self.map.changed()).await, Ok(Ok(()))) {
-                return Err(self.too_late());
+            let mut until = self.until;
+            if self.may_wake && is_asleep(&self.map.borrow(), self.database) {
+                self.shared.gates.request_wake(self.database);
+                until = until.min(Instant::now() + WAKE_AGAIN);
+            }
+            match timeout_at(until, self.map.changed()).await {
+                Ok(Ok(())) => {}
+                Err(_) if until < self.until => {}
+                _ => return Err(self.too_late()),
             }
         }
     }
@@ -196,6 +209,9 @@ impl<'a> PrimaryWatcher<'a> {
             "creating" => "Wait until CREATE DATABASE has ended, and connect again.",
             "following" | "handing over" | crate::route::CLOSED => {
                 "Connect to a node of the other region; see SHOW GEO on the admin port."
+            }
+            "asleep" => {
+                "A wake needs a majority of the nodes, and room in awake_memory; see SHOW STATUS and SHOW DATABASES on the admin port."
             }
             "quorum lost" => {
                 "Too many of its replicas are lost; see SHOW REPLICAS on the admin port, and bring their nodes back."

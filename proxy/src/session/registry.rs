@@ -87,6 +87,22 @@ impl SessionRegistry {
         slots.filter_map(|(id, slot)| Some((id, slot.pinned()?))).collect()
     }
 
+    /// See [`crate::ProxyResponse::Movable`].
+    pub fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
+        let (databases, mut count, mut pinned) = (self.databases.lock(), 0, None);
+        let sessions = databases.get(&database).into_iter().flat_map(|route| route.sessions.values());
+        for (slot, facts) in sessions.filter(|(slot, _)| slot.backend().is_some()) {
+            if &*facts.role == super::tickets::SUPERUSER {
+                pinned = Some("a superuser's rights".to_owned());
+            } else if slot.needs_backend() {
+                pinned = Some("an open transaction, or state such as a temporary table".to_owned());
+            } else {
+                count += 1;
+            }
+        }
+        (count, pinned)
+    }
+
     /// Returns how many match.
     fn for_each(&self, filter: &SessionFilter, mut visit: impl FnMut(&SessionHandle, &SessionFacts)) -> u64 {
         let databases = self.databases.lock();

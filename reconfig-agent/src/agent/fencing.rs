@@ -306,11 +306,23 @@ impl FencingState {
         led
     }
 
-    /// Records a start, which is always as a standby (safety:closed-after-start).
+    /// Records a start as a standby (safety:closed-after-start).
     pub fn started(&mut self) {
         self.set_role(InstanceRole::Standby);
         self.run = RunState::Running;
         self.validated = None;
+    }
+
+    /// Records a start as the primary that it was before its sleep. It leads only once it is elected again.
+    pub fn woke_as_primary(&mut self, record: &Database) {
+        self.started();
+        self.set_role(InstanceRole::Primary);
+        self.promoted_in = record.lineage.last().map(|entry| entry.epoch.term());
+    }
+
+    /// Whether no promise is being written, and none is newer than the record.
+    pub fn is_at_rest(&self, record: &Database) -> bool {
+        self.promise == self.durable && self.promise <= record.epoch.term()
     }
 
     /// Records that a divergent replica was started to report its position. It follows no primary until its
@@ -371,7 +383,9 @@ impl FencingState {
             | Phase::QuorumLost { .. }
             | Phase::Dropping
             | Phase::Following
-            | Phase::HandingOver { .. } => false,
+            | Phase::HandingOver { .. }
+            | Phase::Waking => false,
+            Phase::Asleep => true,
         }
     }
 
@@ -444,6 +458,17 @@ fn admissible(record: &Database, me: ReplicaId) -> BTreeSet<ReplicaId> {
         allowed.retain(|r| record.current.contains(*r) || !removed.contains(r));
     }
     allowed
+}
+
+/// Whether a primary that went to sleep in the term `slept_in` may start as a primary. The record must show that no
+/// candidate has been chosen since, so that no WAL has left any replica (safety:wake-as-primary).
+pub fn may_wake_as_primary(me: ReplicaId, record: &Database, slept_in: Epoch) -> bool {
+    let term = match record.phase {
+        Phase::Waking => slept_in,
+        Phase::Electing { .. } | Phase::QuorumLost { .. } => slept_in.next_primary(),
+        _ => return false,
+    };
+    record.current.primary == me && record.epoch.term() == term.term()
 }
 
 /// The replicas that may read the primary's files for a rewind.

@@ -25,6 +25,8 @@ pub trait GateControl: Send + Sync + 'static {
     /// Forgets a database that is not here any more.
     fn remove(&self, database: DatabaseId);
     fn report(&self, database: DatabaseId) -> (GateReport, u32);
+    /// A number that changes with every request. `None` while one is in flight.
+    fn uses(&self, database: DatabaseId) -> Option<u64>;
     /// Asks the ring for lease grants now, because a gate has just opened.
     fn renew_leases(&self);
 }

@@ -27,6 +27,10 @@ pub trait ReplicaHost: Send + Sync + 'static {
     }
     /// Includes partly created and partly deleted replicas.
     fn replicas_on_disk(&self) -> Vec<ReplicaId>;
+    /// Why a replica that is not open could not serve, as far as its files tell.
+    fn fault_on_disk(&self, _id: ReplicaId) -> Option<&'static str> {
+        None
+    }
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
     /// The latest sample of each disk.
@@ -72,6 +76,12 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn seed(&self, rate: Option<u64>) -> Result<(), InstanceError>;
     async fn start(&self) -> Result<(), InstanceError>;
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError>;
+    /// Stops the instance in order. A primary leaves a mark with its term, which the next start removes.
+    async fn sleep(&self, term: Option<Epoch>) -> Result<(), InstanceError>;
+    /// The term in that mark.
+    fn slept_in(&self) -> Option<Epoch>;
+    /// Starts a primary that has such a mark as a primary, without standbys.
+    async fn wake_primary(&self) -> Result<(), InstanceError>;
     async fn destroy(&self) -> Result<(), InstanceError>;
     async fn position(&self) -> Result<Position, InstanceError>;
     async fn progress(&self) -> Result<InstanceProgress, InstanceError>;

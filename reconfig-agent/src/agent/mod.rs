@@ -29,6 +29,7 @@ mod reports;
 mod restored;
 mod rewind;
 mod scrub;
+mod sleep;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -42,6 +43,7 @@ pub use postgres_host::{HostConfig, PostgresHost};
 pub use pulse::ReplicaPulse;
 pub use quorate_clock::BootTime;
 pub use restored::mark_all_restored;
+pub use sleep::SleepReadiness;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};
@@ -81,6 +83,7 @@ struct Inner {
     region_confirmed_until: std::sync::atomic::AtomicU64,
     leader: watch::Receiver<Leader>,
     scrubs: scrub::ScrubTurns,
+    sleepers: sleep::Sleepers,
     stop: CancellationToken,
     reconcilers: tokio_util::task::TaskTracker,
 }
@@ -116,12 +119,15 @@ impl Agent {
             region_confirmed_until: Default::default(),
             leader,
             scrubs: Default::default(),
+            sleepers: Default::default(),
             stop,
             reconcilers: tokio_util::task::TaskTracker::new(),
         }));
         tokio::spawn(agent.clone().supervise_replicas());
         tokio::spawn(agent.clone().sample());
         tokio::spawn(agent.clone().push());
+        tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().propose_wakes()));
+        tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().check_sleepers()));
         agent
     }
 

@@ -72,6 +72,7 @@ impl Agent {
             }
             OrderAction::Retire { drain_ms } => self.retire(&replica, epoch, drain_ms, true).await,
             OrderAction::RetireIfDrained { drain_ms } => self.retire(&replica, epoch, drain_ms, false).await,
+            OrderAction::Sleep => self.sleep(&replica, epoch).await,
             OrderAction::CheckTransactions { limit_ms } => {
                 let Some(instance) = replica.instance.real() else { return Ok(OrderReply::Done) };
                 return match instance

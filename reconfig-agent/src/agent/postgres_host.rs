@@ -48,10 +48,10 @@ impl PostgresHost {
     }
 
     /// The data of a database that the map no longer has keeps its user.
-    fn user_for(&self, database: DatabaseId, paths: &Paths) -> &OsUser {
+    fn user_for(&self, database: DatabaseId, paths: &Paths) -> Option<OsUser> {
         let (config, map) = (&self.config, self.config.map.borrow().clone());
         let Some(database) = map.databases.get(&database) else {
-            return config.users.with_uid(paths.owner());
+            return Some(config.users.with_uid(paths.owner()));
         };
         let here = || map.databases.on_node(self.peers.me());
         let owners = || {
@@ -68,7 +68,7 @@ impl PostgresHost {
                 .filter_map(owner)
                 .collect()
         };
-        config.users.of(database.server, owners, |server| here().any(|d| d.server == server))
+        config.users.of(database.server, owners, || here().map(|d| d.server).collect())
     }
 }
 
@@ -83,7 +83,7 @@ impl ReplicaHost for PostgresHost {
         if map.databases.get(&database).is_some_and(|d| map.is_server_database(d)) {
             paths = paths.of_server_database();
         }
-        let user = self.user_for(database, &paths);
+        let user = &self.user_for(database, &paths).ok_or("its server's system user is being made")?;
         paths.take_over(user)?;
         paths.prepare(user)?;
         let (promise, promised) = PromiseFile::load(&paths.promise)?;
@@ -99,6 +99,9 @@ impl ReplicaHost for PostgresHost {
         instance.set_tunnel(&downstream);
         if let Some(record) = map.databases.get(&database) {
             instance.request_parameters(map.parameters(record));
+            if record.phase == quorate_model::Phase::Waking {
+                instance.skip_start_turn();
+            }
         }
         Ok(ReplicaParts {
             instance: Arc::new(instance),
@@ -116,6 +119,10 @@ impl ReplicaHost for PostgresHost {
         // An unreadable directory is retried at the next change of the map.
         let Ok(entries) = std::fs::read_dir(&self.config.replicas_dir) else { return Vec::new() };
         entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(replica_of)).collect()
+    }
+
+    fn fault_on_disk(&self, id: ReplicaId) -> Option<&'static str> {
+        Paths::new(&self.config.replicas_dir, &self.config.run_dir, id).ok()?.fault_at_rest()
     }
 
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels> {

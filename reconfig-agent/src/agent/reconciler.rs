@@ -57,7 +57,9 @@ impl Agent {
             let mut all_open = true;
             for database in map.databases.on_node(self.0.node) {
                 for id in database.replicas_on(self.0.node) {
-                    if self.replica(id).is_none() && database.phase != Phase::Dropping {
+                    if self.replica(id).is_none()
+                        && !matches!(database.phase, Phase::Dropping | Phase::Asleep)
+                    {
                         all_open &= self.adopt(database.id, id);
                     }
                 }
@@ -170,10 +172,12 @@ impl Agent {
                 () = self.0.stop.cancelled() => return self.shut_down(&replica).await,
             }
         }
-        self.0.replicas.write().remove(&replica.id);
-        if self.replica_of(replica.database).is_none() {
+        replica.state().is_gone = true;
+        // Before its place is free, or this could remove the gate of its successor.
+        if self.replicas().iter().all(|other| other.database != replica.database || other.id == replica.id) {
             self.gates().remove(replica.database);
         }
+        self.0.replicas.write().remove(&replica.id);
         self.0.changed.notify_one();
         self.0.replica_gone.notify_one();
     }
@@ -219,6 +223,9 @@ impl Agent {
         };
         if database.is_quarantined(replica.id) {
             return self.quarantine(replica).await;
+        }
+        if database.is_asleep() {
+            return self.rest(replica, database).await;
         }
         let duty = replica.state().next_task(replica.id, database);
         if let ReplicaTask::Rewind(route) = duty {
@@ -331,6 +338,9 @@ impl Agent {
         let divergent = replica.state().run == RunState::Divergent;
         replica.set_run(RunState::Starting);
         self.0.changed.notify_one();
+        if self.wake_as_primary(replica, database).await? {
+            return Ok(ReconcileResult::Continue);
+        }
         let Some(started) = self.start_while_wanted(replica).await else {
             return Ok(ReconcileResult::Continue);
         };
@@ -445,7 +455,7 @@ impl Agent {
     }
 
     /// Closes the replica's gate and tunnels.
-    async fn end_service(&self, replica: &Arc<LocalReplica>, why: &str) {
+    pub(super) async fn end_service(&self, replica: &Arc<LocalReplica>, why: &str) {
         {
             let mut state = replica.state();
             if state.leading.take().is_some() {

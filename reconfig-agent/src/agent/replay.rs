@@ -9,23 +9,27 @@ use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
 use quorate_model::disk::replica_disk;
 use quorate_model::{ClusterSetting, Database, InstanceRole, RunState};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A standby that has replayed all there is gets a sample in one of so many rounds.
+const IDLE_ROUNDS: u32 = 8;
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
 impl Agent {
     /// Gives every replica its own watcher, so that a slow one delays no other. Runs until it is dropped.
     pub async fn watch_replay(self) {
-        let (mut watched, mut watchers) = (BTreeSet::new(), JoinSet::new());
+        let (mut watched, mut watchers) = (BTreeMap::<_, Arc<LocalReplica>>::new(), JoinSet::new());
         loop {
             while watchers.try_join_next().is_some() {}
-            watched.retain(|id| self.replica(*id).is_some());
-            for replica in self.replicas().into_iter().filter(|replica| watched.insert(replica.id)) {
+            watched.retain(|_, replica| !replica.state().is_gone);
+            for replica in self.replicas().into_iter().filter(|replica| {
+                watched.insert(replica.id, replica.clone()).is_none_or(|known| !Arc::ptr_eq(&known, replica))
+            }) {
                 watchers.spawn(self.clone().watch_data(replica.clone()));
                 watchers.spawn(self.clone().watch_standby(replica));
             }
@@ -36,8 +40,11 @@ impl Agent {
     async fn watch_standby(self, replica: Arc<LocalReplica>) {
         let Some(instance) = replica.instance.real() else { return };
         let (mut watch, mut rounds) = (ReplayWatch::default(), UpkeepRounds::default());
-        while self.replica(replica.id).is_some() {
-            if let Err(error) = self.check_replay(&replica, instance, &mut watch).await {
+        let mut round = 0;
+        while !replica.state().is_gone {
+            round = (round + 1) % IDLE_ROUNDS;
+            let is_due = round == 0 || watch.has_fault() || !self.is_idle(&replica);
+            if is_due && let Err(error) = self.check_replay(&replica, instance, &mut watch).await {
                 tracing::debug!(replica = %replica.id, %error, "replay was not checked");
             }
             if let Err(error) = self.keep_up(&replica, instance, &mut rounds).await {

@@ -2,6 +2,7 @@
 
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
+use crate::agent::sleep::SleepReadiness;
 use crate::decide::replay_lag::ReplayMeter;
 use crate::decide::{OperationAttempt, OrderError};
 use crate::instance::InstanceError;
@@ -57,6 +58,9 @@ pub struct LocalState {
     pub wraparound: Option<Wraparound>,
     /// See [`quorate_model::ReplicaDetails::is_stranded`].
     pub is_stranded: bool,
+    pub sleep: SleepReadiness,
+    /// Its reconciler has ended. Another [`LocalReplica`] may have its files by now.
+    pub is_gone: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }
@@ -121,6 +125,8 @@ impl LocalReplica {
             scrub: None,
             wraparound: None,
             is_stranded: false,
+            sleep: SleepReadiness::default(),
+            is_gone: false,
             replay: ReplayMeter::default(),
             divergent_at: None,
         };
@@ -171,7 +177,11 @@ impl LocalReplica {
     /// the call. The state lock is not held during the write.
     pub async fn make_promise(&self, epoch: Epoch) -> Result<(), OrderError> {
         let refused = |promise| OrderError::Promised { replica: self.id, promise };
-        let Some(term) = self.state().begin_promise(epoch).map_err(refused)? else { return Ok(()) };
+        let begun = match &mut *self.state() {
+            state if state.is_gone => return Err(OrderError::NotHere(self.id)),
+            state => state.begin_promise(epoch),
+        };
+        let Some(term) = begun.map_err(refused)? else { return Ok(()) };
         let unwritten = |e: io::Error| OrderError::Instance(format!("the promise cannot be written: {e}"));
         self.promise.write(term).await.map_err(unwritten)?;
         self.state().promise_persisted(term).map_err(refused)

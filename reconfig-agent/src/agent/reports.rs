@@ -2,6 +2,7 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
+use super::sleep::SleepReadiness;
 use crate::decide::replay_lag::{ReplayLag, ReplayMeter};
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
@@ -18,6 +19,8 @@ use tokio::time::Instant;
 const SAMPLE: Duration = Duration::from_millis(250);
 /// A replica of which the tunnels tell everything is asked in one of so many rounds.
 const QUIET_ROUNDS: u64 = 4;
+/// And one whose WAL stands still, in one of so many.
+const IDLE_ROUNDS: u64 = 32;
 const SAMPLE_DEADLINE: Duration = Duration::from_millis(500);
 /// Shorter than an admin statement's wait for a node.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(250);
@@ -35,7 +38,14 @@ impl Agent {
             }
             let replicas = self.replicas();
             let due = replicas.iter().filter(|replica| {
-                replica.id.0 % QUIET_ROUNDS == round % QUIET_ROUNDS || !self.is_quiet(replica)
+                let rounds = if self.is_idle(replica) {
+                    IDLE_ROUNDS
+                } else if self.is_quiet(replica) {
+                    QUIET_ROUNDS
+                } else {
+                    1
+                };
+                replica.id.0 % rounds == round % rounds
             });
             futures::future::join_all(due.map(|replica| sample_one(replica, SAMPLE_DEADLINE))).await;
         }
@@ -58,6 +68,23 @@ impl Agent {
         })
     }
 
+    /// Whether it is quiet, has all its primary's WAL, and no client uses it.
+    pub(super) fn is_idle(&self, replica: &LocalReplica) -> bool {
+        let (role, sampled) = {
+            let state = replica.state();
+            (state.role, state.report.as_ref().map(|report| (report.flush_lsn, report.size_bytes)))
+        };
+        let Some((flushed, 1..)) = sampled.filter(|_| self.is_quiet(replica)) else { return false };
+        match role {
+            InstanceRole::Primary => self.gates().report(replica.database).1 == 0,
+            _ => {
+                let tunnel = replica.downstream.status();
+                tunnel.acknowledged.max(tunnel.upstream_end) <= flushed
+                    && replica.state().replay.replayed() == Some(flushed)
+            }
+        }
+    }
+
     /// Like [`Agent::reports`], but first samples replicas that have no sample yet.
     pub(super) async fn answer_reports(&self) -> Vec<ReplicaReport> {
         let replicas = self.replicas();
@@ -69,8 +96,10 @@ impl Agent {
     /// The current state of every local replica, with its last sampled positions.
     pub fn reports(&self) -> Vec<ReplicaReport> {
         let mut reports: Vec<_> = self.replicas().iter().map(|replica| self.report(replica)).collect();
-        // A replica that could not even be opened has no reconciler.
-        for (database, replica, error) in self.0.build_failures.lasting() {
+        // Neither a replica that could not even be opened nor one that sleeps has a reconciler.
+        for (database, replica, error) in
+            self.0.build_failures.lasting().into_iter().chain(self.faults_of_sleepers())
+        {
             if self.replica(replica).is_none() {
                 let absent = ReplicaReport::absent(database, replica, self.0.node);
                 reports.push(ReplicaReport { run: RunState::Failed(error), ..absent });
@@ -104,6 +133,12 @@ impl Agent {
         let leads = replica.state().leading.is_some();
         if leads || replica.state().role == InstanceRole::Primary {
             (report.gate, report.sessions) = self.gates().report(replica.database);
+        }
+        if leads {
+            report.details.sleep_offer = self.standing_offer(replica);
+            if let SleepReadiness::KeptAwake(why) = &replica.state().sleep {
+                report.details.kept_awake_by = Some(why.clone());
+            }
         }
         let tunnel = replica.downstream.status();
         report.streaming = tunnel.streaming;

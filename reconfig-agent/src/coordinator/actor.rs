@@ -13,11 +13,14 @@ use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
 use super::report_book::ReportBook;
 use super::step_timer::StepTimer;
+use super::wake_pacing::WakePacing;
 use crate::decide::{self, ClusterView, Decision, OperationClaim, TermProgress, Timers, Trigger, Urgency};
 use crate::map::{Leader, MapAccess, ProposeError};
 use parking_lot::Mutex;
 use proposals::failpoint_name;
 use quorate_clock::unix_ms;
+use quorate_model::settings::REBUILDS_PER_NODE;
+use quorate_model::sleep::{SLEEP_DUE, WakeCause};
 use quorate_model::{
     Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, OperationStep,
     PartitionMap, Phase, ReplicaReport,
@@ -33,6 +36,8 @@ use tokio_util::sync::CancellationToken;
 const TICK: Duration = Duration::from_millis(20);
 /// The interval at which down nodes are pinged.
 const RECHECK: Duration = Duration::from_millis(500);
+/// A database that is whole and still awake this long after it was due to sleep has clients.
+const IN_USE_MS: u64 = 15_000;
 
 pub(super) struct Actor {
     me: NodeId,
@@ -48,6 +53,7 @@ pub(super) struct Actor {
     /// The map's term in which this node last led.
     led_in: Option<u64>,
     elections: ElectionPacing,
+    wakes: WakePacing,
     nodes: NodeMonitor,
     reports: ReportBook,
     agenda: Agenda,
@@ -100,6 +106,7 @@ impl Actor {
             leading_since_ms: None,
             led_in: None,
             elections: ElectionPacing::default(),
+            wakes: WakePacing::default(),
             reports: ReportBook::default(),
             agenda: Agenda::default(),
             seen: Arc::default(),
@@ -269,8 +276,10 @@ impl Actor {
                     self.rebuilds = rebuilds::RebuildQueue::default();
                 }
                 self.seen_down.clear();
-                let unfinished =
-                    map.databases.values().filter(|d| d.phase != Phase::Stable || d.operation.is_some());
+                let unfinished = map
+                    .databases
+                    .values()
+                    .filter(|d| !matches!(d.phase, Phase::Stable | Phase::Asleep) || d.operation.is_some());
                 self.agenda.note(unfinished.map(|d| d.id));
                 self.nodes.lead(self.me, &self.peers, &self.inbox);
             }
@@ -323,7 +332,17 @@ impl Actor {
                 troubles: troubles.clone(),
             };
             let acts = decide::next(&view, database, progress);
-            self.agenda.rate(id, decide::urgency(&view, database));
+            let urgency = decide::urgency(&view, database);
+            self.agenda.rate(id, urgency);
+            let is_done =
+                || map.database_value(id, &SLEEP_DUE).is_some_and(|due_ms| due_ms + IN_USE_MS < view.unix_ms);
+            if database.is_asleep()
+                || urgency == Urgency::Settled
+                    && is_done()
+                    && map.pending_work(database, view.unix_ms).is_none()
+            {
+                self.wakes.end(id);
+            }
             for act in acts {
                 match act {
                     Decision::Elect(trigger) => elections.push((database.id, database.version, trigger)),
@@ -336,9 +355,9 @@ impl Actor {
         }
         if !elections.is_empty() {
             self.elections.expire(now_ms);
-            // A switchover has closed its gate already.
+            // A switchover has closed its gate already, and a wake has started its instances.
             elections.retain(|(id, _, trigger)| {
-                trigger.switchover || self.elections.admit(*id, map.nodes.len(), now_ms)
+                trigger.switchover || trigger.is_wake() || self.elections.admit(*id, map.nodes.len(), now_ms)
             });
         }
         self.elect(&map, elections);
@@ -352,6 +371,7 @@ impl Actor {
         self.agenda.rate(dropped, Urgency::Settled);
         self.progress.remove(&dropped);
         self.laps.remove(&dropped);
+        self.wakes.end(dropped);
     }
 
     /// Proposes all elections of one pass in a single log entry.
@@ -367,7 +387,9 @@ impl Actor {
                 self.laps.insert(*database, StepTimer::begin(trigger.detect_ms, self.now_us()));
             }
             let name = map.databases.get(database).map(|d| map.full_name(d));
-            tracing::warn!(database = name, reason = trigger.reason, "electing a primary");
+            if !trigger.is_wake() {
+                tracing::warn!(database = name, reason = trigger.reason, "electing a primary");
+            }
             commands.push(Command::Reconfigure {
                 database: *database,
                 version: *version,
@@ -450,6 +472,15 @@ impl Actor {
             && self.refusals.is_paused(database, change, self.now_ms())
         {
             return;
+        }
+        if let Decision::Propose { change: DatabaseChange::Wake { cause, .. }, .. } = &act {
+            let per_node =
+                map.integer_setting(quorate_model::SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
+            let has_turn = *cause == WakeCause::Order
+                || self.wakes.admit(database.id, per_node * map.nodes.len(), self.now_ms());
+            if !has_turn || map.node_without_room(database).is_some() {
+                return;
+            }
         }
         match act {
             Decision::Order(order) => self.order(database, order),

@@ -7,6 +7,10 @@ use std::collections::BTreeSet;
 
 /// How many ailing databases, and how many of all, a tick takes in turn.
 const TURN: usize = 256;
+/// The least ticks from one sweep to the next.
+const SWEEP_TICKS: u32 = 10;
+/// One of so many sweeps takes the databases that sleep.
+const SWEEPS_ASLEEP: u32 = 5;
 
 #[derive(Default)]
 pub struct Agenda {
@@ -15,6 +19,9 @@ pub struct Agenda {
     ailing: BTreeSet<DatabaseId>,
     next_ailing: DatabaseId,
     next_swept: DatabaseId,
+    /// Since the last sweep began.
+    ticks: u32,
+    sweeps: u32,
 }
 
 impl Agenda {
@@ -43,9 +50,24 @@ impl Agenda {
             self.next_ailing = take_turn(ailing, &mut due);
         }
         if is_tick {
-            self.next_swept = take_turn(all.keys_from(self.next_swept), &mut due);
+            self.sweep(all, &mut due);
         }
         due
+    }
+
+    fn sweep(&mut self, all: &DatabaseTable, due: &mut BTreeSet<DatabaseId>) {
+        self.ticks += 1;
+        if self.next_swept == DatabaseId::default() {
+            if self.ticks < SWEEP_TICKS && self.sweeps > 0 {
+                return;
+            }
+            (self.ticks, self.sweeps) = (0, self.sweeps % SWEEPS_ASLEEP + 1);
+        }
+        let mut turn = BTreeSet::new();
+        self.next_swept = take_turn(all.keys_from(self.next_swept), &mut turn);
+        let is_due =
+            |id: &DatabaseId| self.sweeps == 1 || all.get(id).is_some_and(|database| !database.is_asleep());
+        due.extend(turn.into_iter().filter(is_due));
     }
 }
 

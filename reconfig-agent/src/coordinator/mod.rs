@@ -14,6 +14,7 @@ mod refusals;
 mod report_book;
 pub mod rollout;
 mod step_timer;
+mod wake_pacing;
 
 use crate::decide::Timers;
 use crate::map::{Leader, MapAccess};

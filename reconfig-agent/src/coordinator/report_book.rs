@@ -23,6 +23,12 @@ impl ReportBook {
     /// To be called for each record that changes.
     pub fn follow(&mut self, before: Option<&Database>, after: Option<&Database>) {
         let Some(id) = before.or(after).map(|database| database.id) else { return };
+        // Its last reports would pass for a failure that has lasted since then.
+        for replica in
+            after.filter(|database| database.is_asleep()).iter().flat_map(|database| database.replicas.keys())
+        {
+            self.latest.remove(replica);
+        }
         if copies(before).eq(copies(after)) {
             return;
         }
@@ -37,7 +43,11 @@ impl ReportBook {
     /// A report for each replica that the map places on the node, but that is not among `all` its reports.
     pub fn absent(&mut self, map: &PartitionMap, node: NodeId, all: &[ReplicaReport]) -> Vec<ReplicaReport> {
         let placed = self.placed.entry(node).or_insert_with(|| {
-            map.databases.on_node(node).flat_map(|d| d.replicas_on(node).map(|id| (id, d.id))).collect()
+            map.databases
+                .on_node(node)
+                .filter(|d| !d.is_asleep())
+                .flat_map(|d| d.replicas_on(node).map(|id| (id, d.id)))
+                .collect()
         });
         let mut named: Vec<ReplicaId> = all.iter().map(|report| report.replica).collect();
         named.sort_unstable();
@@ -47,6 +57,10 @@ impl ReportBook {
 
     /// Returns whether the report's database needs a decision because of it.
     pub fn record(&mut self, map: &PartitionMap, report: ReplicaReport, at_ms: u64) -> bool {
+        let is_asleep = map.databases.get(&report.database).is_some_and(Database::is_asleep);
+        if is_asleep && !matches!(report.run, RunState::Failed(_)) {
+            return false;
+        }
         // No decision reads the paths, and keeping them costs more than all the rest.
         let report = ReplicaReport { data_directory: String::new(), socket: String::new(), ..report };
         let is_well = report.run == RunState::Running;
@@ -87,8 +101,12 @@ impl ReportBook {
     }
 }
 
+/// Those that their nodes report.
 fn copies(database: Option<&Database>) -> impl Iterator<Item = (ReplicaId, NodeId)> {
-    database.into_iter().flat_map(|d| d.copies().filter_map(|id| Some((id, d.node_of(id)?))))
+    database
+        .into_iter()
+        .filter(|d| !d.is_asleep())
+        .flat_map(|d| d.copies().filter_map(|id| Some((id, d.node_of(id)?))))
 }
 
 fn is_dropped(map: &PartitionMap, report: &ReplicaReport) -> bool {

@@ -163,8 +163,9 @@ fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress)
     // could end just before its reply.
     let learners_count = !members.iter().any(|r| *r != incumbent && may_vote(*r));
     let others = database.copies().filter(|r| *r != incumbent && may_vote(*r)).count();
-    // A primary that a switchover stopped has no WAL that the others lack.
-    let is_needed = others <= database.current.k as usize
+    // A primary that a switchover stopped has no WAL that the others lack. One that wakes is worth the wait, because a
+    // promotion empties unlogged tables.
+    let is_needed = (others <= database.current.k as usize || progress.is_wake())
         && !view.is_failed_or_divergent(incumbent)
         && !trigger.is_some_and(|t| t.switchover);
     let is_leaving_region = has_stopped_for_region(view, database, progress);

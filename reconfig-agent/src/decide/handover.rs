@@ -33,7 +33,9 @@ pub fn next_step(
     let primary_is_here = is_here(&database.current.primary);
     match database.phase {
         _ if !database.members().iter().any(is_here) => return HandoverStep::Done,
-        Phase::Creating | Phase::Dropping | Phase::QuorumLost { .. } => return HandoverStep::Done,
+        Phase::Creating | Phase::Dropping | Phase::QuorumLost { .. } | Phase::Asleep => {
+            return HandoverStep::Done;
+        }
         _ if !others_run && primary_is_here => return HandoverStep::Impossible("no other replica runs"),
         _ if !others_run => return HandoverStep::Done,
         Phase::Stable if !matches!(operation, Some(OperationKind::Switchover { .. })) => {}

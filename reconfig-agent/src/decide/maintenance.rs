@@ -7,7 +7,7 @@ use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
 use super::replay::ReplayFault;
 use super::view::{ClusterView, ReplicaHealth};
-use super::{membership, operations, ownership, repair, rewind};
+use super::{membership, operations, ownership, repair, rewind, sleep};
 use quorate_model::{
     Configuration, Database, DatabaseChange, EventKind, InstanceRole, Phase, ReplicaId, RunState,
     SettingOwner,
@@ -125,7 +125,8 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
         .or_else(|| rewind::rewind(view, database, progress))
         .or_else(|| membership::drop_lost_learner(view, database))
         .or_else(|| membership::adjust_replica_count(view, database))
-        .or_else(|| elect_without_voters(view, database));
+        .or_else(|| elect_without_voters(view, database))
+        .or_else(|| sleep::begin(view, database));
     act.into_iter().collect()
 }
 

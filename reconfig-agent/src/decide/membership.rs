@@ -26,6 +26,10 @@ pub(super) fn update_replica_states(view: &ClusterView<'_>, database: &Database)
             (_, ReplicaState::Incomplete { floor }) if rewind::is_past_floor(view, database, *id, floor) => {
                 ReplicaState::Up
             }
+            // It was lost while its database slept.
+            (true, ReplicaState::Up) if view.unhealthy_for(database, *id) >= view.timers.replace_after => {
+                ReplicaState::Down { since_ms: view.unix_ms.saturating_sub(view.timers.replace_after) }
+            }
             (true, ReplicaState::Up) => ReplicaState::Down { since_ms: view.unix_ms },
             (false, ReplicaState::Down { .. }) if view.health(database, *id) == ReplicaHealth::Healthy => {
                 ReplicaState::Up

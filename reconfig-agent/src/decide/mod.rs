@@ -30,6 +30,7 @@ pub mod replay;
 pub mod replay_lag;
 mod rewind;
 pub mod rollout;
+pub mod sleep;
 mod switchover;
 pub mod timers;
 mod urgency;
@@ -69,9 +70,14 @@ fn in_phase(view: &ClusterView<'_>, database: &Database, progress: &TermProgress
         Phase::Joint => maintenance::joint(view, database, progress),
         Phase::Electing { .. } | Phase::QuorumLost { .. } => failover::electing(view, database, progress),
         Phase::Promoting { .. } => failover::promoting(view, database, progress),
+        Phase::Switching { .. } if database.is_falling_asleep() => {
+            sleep::falling_asleep(view, database, progress).into_iter().collect()
+        }
         Phase::Switching { .. } => failover::switching(view, database, progress),
         Phase::Following => following::maintain(view, database).into_iter().collect(),
         // The map goes on with it when the other region has answered.
         Phase::HandingOver { .. } => Vec::new(),
+        Phase::Asleep => sleep::asleep(view, database).into_iter().collect(),
+        Phase::Waking => sleep::waking(view, database, progress).into_iter().collect(),
     }
 }

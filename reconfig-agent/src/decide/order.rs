@@ -61,10 +61,12 @@ pub enum OrderAction {
     /// Pause sessions at transaction boundaries, wait up to `drain_ms` for open transactions, then stop the
     /// instance so that its WAL ends with a shutdown checkpoint that every standby has.
     Retire { drain_ms: u64 },
-    /// Like `Retire`, but fails with [`STILL_OPEN`] instead of aborting a transaction. Since 0.9, like the next.
+    /// Like `Retire`, but fails with [`STILL_OPEN`] instead of aborting a transaction. Since 0.9, like those below.
     RetireIfDrained { drain_ms: u64 },
     /// On the primary: fails if a transaction has been open for longer.
     CheckTransactions { limit_ms: u64 },
+    /// On the primary: like `RetireIfDrained`, but fails if it has been used since its offer to sleep.
+    Sleep,
 }
 
 pub const STILL_OPEN: &str = "a transaction was still open";
@@ -79,7 +81,9 @@ impl OrderAction {
             OrderAction::Open => OrderKind::Open,
             OrderAction::Checkpoint => OrderKind::Checkpoint,
             OrderAction::PrepareSource => OrderKind::PrepareSource,
-            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => OrderKind::Retire,
+            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } | OrderAction::Sleep => {
+                OrderKind::Retire
+            }
             OrderAction::CheckTransactions { .. } => OrderKind::CheckTransactions,
         }
     }
@@ -128,6 +132,8 @@ pub enum OrderReply {
         cut: u32,
     },
     Done,
+    /// Since 0.9.
+    Asleep(quorate_model::sleep::SleepOffer),
 }
 
 /// The reply to a fence: the replica has promised the epoch.

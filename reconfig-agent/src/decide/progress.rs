@@ -19,6 +19,10 @@ pub struct Trigger {
 }
 
 impl Trigger {
+    pub fn is_wake(&self) -> bool {
+        self.reason == super::sleep::WAKE
+    }
+
     /// A trigger without detection time, for a primary that may be healthy.
     pub fn new(reason: String, reported_by: NodeId, from: ReplicaId) -> Trigger {
         Trigger {
@@ -52,6 +56,8 @@ pub struct TermProgress {
     pub lease_until_ms: u64,
     pub opened: bool,
     pub retired: bool,
+    /// The primary has stopped for sleep.
+    pub slept: Option<quorate_model::sleep::SleepOffer>,
     pub checkpointed_ms: Option<u64>,
     /// When the primary last had no long transaction.
     pub no_long_transaction_ms: Option<u64>,
@@ -134,12 +140,17 @@ impl TermProgress {
             }
             (OrderKind::Barrier, OrderReply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
             (OrderKind::Open, _) => self.opened = true,
+            (OrderKind::Retire, OrderReply::Asleep(offer)) => self.slept = Some(offer),
             (OrderKind::Retire, _) => self.retired = true,
             (OrderKind::Checkpoint, _) => self.checkpointed_ms = Some(now_ms),
             (OrderKind::CheckTransactions, _) => self.no_long_transaction_ms = Some(now_ms),
             (OrderKind::PrepareSource, _) => self.source_ready = true,
             _ => {}
         }
+    }
+
+    pub fn is_wake(&self) -> bool {
+        self.trigger.as_ref().is_some_and(Trigger::is_wake)
     }
 
     pub fn passed_barrier_of(&self, epoch: Epoch) -> bool {

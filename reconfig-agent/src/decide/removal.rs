@@ -16,6 +16,11 @@ pub fn last_safe_copy(database: &Database, node: NodeId, reports: &ReportsByNode
     match database.primary() {
         _ if matches!(database.phase, Phase::Dropping | Phase::Following) => None,
         _ if database.phase == Phase::Creating => Some("is being created".to_owned()),
+        _ if database.is_asleep() => {
+            let answers = |id: &_| database.node_of(*id).is_some_and(|node| reports.contains_key(&node));
+            (!database.is_covered_by(&database.copies().filter(answers).collect()))
+                .then(|| "sleeps, and cannot wake without it".to_owned())
+        }
         // A primary has every acknowledged commit.
         Some(primary) if primary != replica && runs(primary) => None,
         Some(primary) if primary == replica && runs(primary) => {

@@ -94,6 +94,10 @@ impl ReplayWatch {
         due
     }
 
+    pub fn has_fault(&self) -> bool {
+        self.fault.is_some()
+    }
+
     /// The standby could not be sampled.
     pub fn interrupt(&mut self) {
         self.fault = None;

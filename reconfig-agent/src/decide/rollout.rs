@@ -119,8 +119,9 @@ pub fn step_of(
     database: &Database,
     reports: &CapacityReports,
 ) -> Option<(CapacityGoal, RolloutStep)> {
-    // A standby takes the values of its primary, and the rest follows when its region owns it.
-    let goal = map.capacity_goal_of(database).filter(|_| !database.is_following())?;
+    // A standby takes the values of its primary, and the rest follows when its region owns it, or when it wakes.
+    let goal =
+        map.capacity_goal_of(database).filter(|_| !database.is_following() && !database.is_asleep())?;
     Some((goal, next_step(database, goal, parameters::digest(&map.parameters(database)), reports)))
 }
 

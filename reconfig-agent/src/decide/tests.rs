@@ -16,6 +16,7 @@ mod promotions;
 mod recovery;
 mod repairs;
 mod rollouts;
+mod sleep;
 mod survivor;
 mod world;
 

@@ -14,6 +14,9 @@ pub enum Urgency {
 }
 
 pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
+    if database.is_asleep() && database.operation.is_none() {
+        return Urgency::Settled;
+    }
     let serves = database.is_following() || database.phase == Phase::Stable && view.is_gate_open(database);
     if !serves || database.operation.is_some() || view.map.is_draining(database) {
         return Urgency::Busy;

@@ -129,12 +129,15 @@ impl Inner {
     }
 
     async fn demanded_capacity(&self) -> Result<Capacity, InstanceError> {
-        let control = self.control_data().await?;
-        ClusterSetting::ALL.into_iter().try_fold(Capacity::default(), |values, setting| {
-            let label = format!("{} setting", setting.name().replace("transaction", "xact"));
-            Ok(values.with(setting, control.get(&label)?))
-        })
+        capacity_in(&self.control_data().await?)
     }
+}
+
+pub(super) fn capacity_in(control: &super::control::ControlData) -> Result<Capacity, InstanceError> {
+    ClusterSetting::ALL.into_iter().try_fold(Capacity::default(), |values, setting| {
+        let label = format!("{} setting", setting.name().replace("transaction", "xact"));
+        Ok(values.with(setting, control.get(&label)?))
+    })
 }
 
 #[cfg(test)]

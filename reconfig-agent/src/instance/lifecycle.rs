@@ -103,7 +103,7 @@ impl Instance {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StartRole {
     Standby,
-    /// Right after initdb, and in [`Instance::restart_primary`].
+    /// Right after initdb or sleep, and in [`Instance::restart_primary`].
     Primary,
 }
 
@@ -117,6 +117,9 @@ impl Inner {
         let inner = self.clone();
         blocking("preparing the data directory", move || {
             inner.paths.prepare(&inner.user)?;
+            if inner.paths.sleep_mark().exists() {
+                files::remove_durably(&inner.paths.sleep_mark())?;
+            }
             orphan::clear(&inner.paths)
         })
         .await?;

@@ -2,7 +2,8 @@
 //!
 //! This module guarantees:
 //!
-//! * an instance starts as a standby, except right after initdb. Only [`Instance::promote`] makes a primary,
+//! * an instance starts as a standby, except right after initdb and in [`Instance::wake_primary`].
+//!   Only [`Instance::promote`] makes a primary,
 //!   which [`Instance::restart_primary`] may restart before it serves clients;
 //! * `synchronous_standby_names` is never empty (safety:explicit-sync-names), and only the daemon writes the
 //!   configuration;
@@ -35,6 +36,7 @@ mod lifecycle;
 mod limits;
 mod locate;
 mod log_filter;
+mod make_users;
 mod observe;
 mod offers;
 mod orphan;
@@ -53,6 +55,7 @@ mod segment_size;
 mod server_log;
 mod session;
 mod settings;
+mod sleep;
 mod slots;
 mod spawn;
 mod stall;

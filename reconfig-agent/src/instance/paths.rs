@@ -110,6 +110,25 @@ impl Paths {
         self.root.join("parameters")
     }
 
+    /// Holds the term in which a primary went to sleep, until its next start.
+    pub fn sleep_mark(&self) -> PathBuf {
+        self.root.join("asleep")
+    }
+
+    /// What is wrong with a replica that does not run. Blocking.
+    pub fn fault_at_rest(&self) -> Option<&'static str> {
+        match () {
+            () if !self.complete.exists()
+                || !self.data.join("global/pg_control").exists()
+                || !self.wal().exists() =>
+            {
+                Some("its data directory is gone")
+            }
+            () if self.distrusted.exists() => Some("its data is marked as unusable"),
+            () => self.root.join(RESTORED_MARK).exists().then_some("it may be an older copy"),
+        }
+    }
+
     /// A directory for trial starts. Like the sockets, it needs no room on the replica's disk.
     pub fn scratch(&self) -> PathBuf {
         self.sockets.with_extension("check")

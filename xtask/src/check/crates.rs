@@ -16,6 +16,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("ring", "clock model recorded"),
     ("throttle", "model pg-files"),
     ("fleet", "model"),
+    ("units", "model"),
     ("partition-map", "model transport recorded"),
     ("reconfig-agent", "clock model pg-files transport fleet recorded"),
     ("archive", "clock model pg-files recorded"),
@@ -39,7 +40,10 @@ const LAYERS: &[(&str, &str)] = &[
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
         config control governor geo admin pg-files recorded",
     ),
-    ("quorate", "node clock model transport partition-map ring reconfig-agent archive proxy config admin"),
+    (
+        "quorate",
+        "node clock model transport partition-map ring reconfig-agent archive proxy config admin units",
+    ),
     // Runs the daemon's control plane in one process, on a simulated platform.
     ("sim", "clock model transport ring fleet partition-map reconfig-agent proxy control"),
     // Runs the daemon's coordinator and planner against modelled nodes.

@@ -14,6 +14,7 @@ use quorate_proxy::certificate::ClientAuthorities;
 
 const MAX_RECOVERY_KEYS: usize = 16;
 const MAX_ADDRESS_BYTES: usize = 1_024;
+const MAX_LABEL_BYTES: usize = 200;
 
 /// Values as they are stored. `None` resets.
 pub type SettingChanges = Vec<(&'static Setting, Option<String>)>;
@@ -98,7 +99,7 @@ fn read_value(cursor: &mut TokenCursor<'_>, setting: &Setting) -> Result<Option<
         | SettingKind::Seconds(..)
         | SettingKind::ArchiveAddress
         | SettingKind::PublicKeys => cursor.quantity(&expected)?,
-        SettingKind::Networks | SettingKind::Certificates | SettingKind::Names => {
+        SettingKind::Networks | SettingKind::Certificates | SettingKind::Names | SettingKind::Label => {
             cursor.text("a value in quotes")?
         }
         _ => cursor.text_or_number(&expected).or_else(|_| cursor.name(&expected))?,
@@ -122,6 +123,7 @@ pub fn expected(setting: &Setting) -> String {
         }
         SettingKind::TierName => "the name of a tier".to_owned(),
         SettingKind::Names => "names with commas between them, or ''".to_owned(),
+        SettingKind::Label => format!("a line of up to {MAX_LABEL_BYTES} bytes"),
         SettingKind::RegionName => {
             "the name of a paired region, or 'off'; for a database, 'on' or 'off'".to_owned()
         }
@@ -135,7 +137,7 @@ pub fn expected(setting: &Setting) -> String {
 }
 
 /// No error repeats an address or a key, which may hold a secret by mistake.
-fn stored(setting: &Setting, text: &str) -> Result<String, String> {
+pub fn stored(setting: &Setting, text: &str) -> Result<String, String> {
     let (name, lower) = (setting.name, text.to_lowercase());
     let is_none = [NONE, "off", "never", ""].contains(&lower.as_str());
     let invalid = || format!("\"{text}\" is not a valid value for {name}");
@@ -168,6 +170,9 @@ fn stored(setting: &Setting, text: &str) -> Result<String, String> {
         SettingKind::TierName if text.is_empty() => {
             Err("the tier's name is empty; RESET (tier) removes a tier".to_owned())
         }
+        SettingKind::Label => (text.len() <= MAX_LABEL_BYTES && !text.contains(char::is_control))
+            .then(|| text.to_owned())
+            .ok_or(format!("{name} is too long, or has a line break")),
         SettingKind::RegionName if is_none => Ok(setting.default.to_owned()),
         SettingKind::TierName | SettingKind::RegionName => Ok(lower),
         SettingKind::Names => {

@@ -62,12 +62,14 @@ mod show_status;
 mod show_throttle;
 mod show_usage;
 mod show_version;
+mod sleep;
 mod superuser;
 mod suspect_node;
 mod switchover;
 mod tiers;
 mod tokens;
 mod transaction;
+mod units;
 mod upgrade;
 mod wait_operation;
 
@@ -122,6 +124,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     parameters::SPEC,
     show_servers::SPEC,
     show_server::SPEC,
+    units::ALL,
+    units::ONE,
     show_usage::SPEC,
     offers::SPEC,
     show_databases::SPEC,
@@ -180,6 +184,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drain::DRAIN,
     drain::UNDRAIN,
     reconnect::SPEC,
+    sleep::SLEEP,
+    sleep::WAKE,
     sessions::KILL_ONE,
     sessions::KILL_MANY,
     wait_operation::SPEC,

@@ -86,7 +86,7 @@ fn pending(map: &PartitionMap, server: &str) -> Vec<String> {
         .keys()
         .filter(|id| map.is_password_due(**id))
         .filter_map(|id| map.databases.get(id));
-    due.filter(|database| Some(database.server) == server)
+    due.filter(|database| Some(database.server) == server && !database.is_asleep())
         .take(MAX_NAMED)
         .map(|database| map.full_name(database))
         .collect()

@@ -40,7 +40,8 @@ impl AdminStatement for RebuildReplica {
                 .hint("See SHOW REPLICAS."));
         };
         let is_sound = |id: &ReplicaId| {
-            !map.is_damaged(database, *id) && reports.iter().any(|r| r.replica == *id && r.is_healthy())
+            !map.is_damaged(database, *id)
+                && (database.is_asleep() || reports.iter().any(|r| r.replica == *id && r.is_healthy()))
         };
         if database.current.members().filter(|id| *id != replica).filter(is_sound).count() < OTHERS_NEEDED {
             let message = format!(

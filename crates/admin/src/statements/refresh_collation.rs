@@ -12,7 +12,9 @@ impl AdminStatement for RefreshCollation {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
-        let primary = database.primary_node().zip(map.database_major(database.id));
+        let primary = super::show_databases::shown_primary(database)
+            .and_then(|id| database.node_of(id))
+            .zip(map.database_major(database.id));
         let facts =
             primary.and_then(|(node, major)| map.facts_of_database_on(node, major)).ok_or_else(|| {
                 SqlError::wrong_state(format!("the collations of the primary of {name} are not known")).hint(

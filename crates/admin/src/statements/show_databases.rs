@@ -17,7 +17,7 @@ const COLUMNS: &[Column] = &[
     text("database", "The database's name."),
     text(
         "phase",
-        "creating, stable, joint, electing, promoting, switching, quorum lost, dropping, following or handing over.",
+        "creating, stable, joint, electing, promoting, switching, quorum lost, dropping, following, handing over, asleep or waking.",
     ),
     text("epoch", "The current epoch."),
     text("primary", "The primary's node. NULL during an election."),
@@ -25,7 +25,10 @@ const COLUMNS: &[Column] = &[
     int("k", "Secondaries that must acknowledge a commit."),
     boolean("open", "Whether the primary accepts sessions."),
     int("sessions", "Sessions at the primary. NULL without its report."),
-    int("size_bytes", "Size reported by the primary, up to 30 s old. NULL without its report."),
+    int(
+        "size_bytes",
+        "Size reported by the primary, up to 30 s old, or before its sleep. NULL without its report.",
+    ),
     text("reads", "lease or confirm; see `ALTER DATABASE`."),
     text("commits", "guarded or strict."),
     text("outcomes", "tracked or untracked."),
@@ -37,6 +40,7 @@ const COLUMNS: &[Column] = &[
         "warning",
         "A lost replica that has no place, an untested major, or replicas on nodes with other collations. Otherwise NULL.",
     ),
+    text("kept_awake_by", "What prevents a sleep that is due. Otherwise NULL."),
 ];
 
 async fn show_databases(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -46,9 +50,10 @@ async fn show_databases(session: &StatementContext) -> Result<Vec<ResultRow>, Sq
     Ok(map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect())
 }
 
-/// The primary, or the designated one during creation. `None` during an election.
+/// The primary, or the designated one during creation and sleep. `None` during an election.
 pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
-    database.primary().or((database.phase == Phase::Creating).then_some(database.current.primary))
+    database.primary().or(matches!(database.phase, Phase::Creating | Phase::Asleep | Phase::Waking)
+        .then_some(database.current.primary))
 }
 
 fn row(
@@ -76,7 +81,7 @@ fn row(
         database.current.k.into(),
         ResultValue::Bool(open),
         report.map(|r| r.sessions).into(),
-        report.map(|r| r.size_bytes).into(),
+        report.map(|r| r.size_bytes).or(map.slept_bytes(database)).into(),
         database.options.reads.name().into(),
         database.options.commits.name().into(),
         database.options.outcomes.name().into(),
@@ -85,6 +90,7 @@ fn row(
         map.database_major(database.id).into(),
         map.database_collations(database.id).into(),
         warning(map, database, layout).into(),
+        report.and_then(|r| r.details.kept_awake_by.clone()).into(),
     ]
 }
 

@@ -5,6 +5,7 @@ use super::show_databases::shown_primary;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
+use std::collections::BTreeMap;
 
 pub const SPEC: StatementSpec = show!(
     "REPLICAS",
@@ -23,7 +24,7 @@ const COLUMNS: &[Column] = &[
     text(
         "state",
         "Reported by its node: absent, building, starting, running, hung, stopped, divergent, rewinding, \
-         failed or impaired. From the map: incomplete, quarantined, down or unreachable.",
+         failed or impaired. From the map: asleep, incomplete, quarantined, down or unreachable.",
     ),
     text("epoch", "The epoch that it has promised. This and the next five are NULL without a report."),
     text("flush_lsn", "The end of its flushed WAL."),
@@ -42,12 +43,15 @@ const COLUMNS: &[Column] = &[
 
 async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
     let map = session.fresh_map().await;
-    let reports = session.context.reports().await;
+    let nodes = session.context.reports_by_node().await;
+    let reports = BTreeMap::from_iter(nodes.values().flatten().map(|report| (report.replica, report)));
     Ok(map
         .databases
         .values()
         .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
-        .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
+        .map(|(d, id, replica)| {
+            row(&map, d, id, replica, reports.get(&id).copied(), nodes.contains_key(&replica.node))
+        })
         .collect())
 }
 
@@ -96,7 +100,9 @@ fn row(
     id: ReplicaId,
     replica: &Replica,
     report: Option<&ReplicaReport>,
+    node_answers: bool,
 ) -> ResultRow {
+    let is_asleep = database.is_asleep() && report.is_none() && node_answers && !database.is_quarantined(id);
     let replay = report.map(|r| &r.details).filter(|details| details.replay_lsn.is_some());
     vec![
         map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
@@ -104,7 +110,7 @@ fn row(
         id.to_string().into(),
         map.name_of(replica.node).into(),
         role(database, id).into(),
-        state(replica, report).into(),
+        if is_asleep { "asleep" } else { state(replica, report) }.into(),
         report.map(|r| r.promise.to_string()).into(),
         report.map(|r| r.flush_lsn.to_string()).into(),
         report.map(|r| r.lag_bytes).into(),
@@ -112,6 +118,7 @@ fn row(
         report.map(|r| r.data_directory.as_str()).into(),
         report.map(|r| r.socket.as_str()).into(),
         reason(replica, report)
+            .filter(|_| !is_asleep)
             .map(str::to_owned)
             .or_else(|| Some(format!("to be rebuilt: {}", map.damage(database, id)?.reason)))
             .into(),

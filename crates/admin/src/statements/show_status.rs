@@ -80,6 +80,7 @@ async fn with_survey<T>(
         tokio::join!(survey(context, map), inspect_all(context, Inspection::Pauses, paused));
     judge(&ClusterSurvey {
         map,
+        now_ms: context.now_ms(),
         layout: &Layout::of(map, &observations),
         ring: &context.ring(),
         reports: &reports.into_values().flatten().map(|report| (report.replica, report)).collect(),

@@ -165,13 +165,15 @@ impl Jobs {
         let period = |longest: Duration| longest.min(Duration::from_millis(policy.keep_ms / 4));
         let (surveyed, pruned) = *self.routine.get_or_insert((Instant::now(), None));
         let prunes = pruned.is_none_or(|at| at.elapsed() >= period(PRUNE_EVERY));
-        let routine =
-            (has_duty && surveyed.elapsed() >= period(SURVEY_EVERY)).then_some((SurveyReason::Doubt, prunes));
+        // A database that sleeps is rarely awake for a whole period.
+        let is_due = surveyed.elapsed() >= period(SURVEY_EVERY)
+            || pruned.is_none() && node.map().is_in_routine(database);
+        let routine = (has_duty && is_due).then_some((SurveyReason::Doubt, prunes));
         let wanted = self.survey.filter(|(_, at)| *at <= Instant::now()).map(|(reason, _)| (reason, false));
         let survey = wanted.or(routine).map(|(reason, prunes)| JobKind::Survey { reason, prunes });
         let requested = [RequestedJobKind::Base, RequestedJobKind::Proof].into_iter().filter(|kind| {
             schedule::is_due(*kind, about, (end, size_bytes), unix_ms())
-                && (schedule::is_asked_for(record, *kind) || self.has_rested(JobKind::RequestedJob(*kind)))
+                && (record.is_asked_for(*kind) || self.has_rested(JobKind::RequestedJob(*kind)))
         });
         let is_gap = matches!(wanted, Some((SurveyReason::Gap, _)));
         let mut due = survey

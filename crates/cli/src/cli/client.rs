@@ -50,8 +50,10 @@ pub struct AdminConnection {
     client: Client,
     /// A result came from a node without a majority.
     is_stale: Arc<AtomicBool>,
-    /// Notices are not printed.
+    /// Notices and warnings are not printed.
     is_quiet: Arc<AtomicBool>,
+    /// Only warnings are.
+    is_terse: Arc<AtomicBool>,
 }
 
 impl AdminConnection {
@@ -110,10 +112,7 @@ impl AdminConnection {
             let port =
                 port.filter(|port| *port != 5432 || url.contains("5432")).unwrap_or(DEFAULT_ADMIN_PORT);
             let attempt = async {
-                let mut tcp = TcpStream::connect((host.as_str(), port)).await?;
-                tcp.write_all(&TLS_REQUEST).await?;
-                anyhow::ensure!(tcp.read_u8().await? == b'S', "it is no admin port: it offers no TLS");
-                let stream = tls.connect(ServerName::try_from(host.clone())?, tcp).await?;
+                let stream = connect_tls(&tls, host, port).await?;
                 let mut login = login.clone();
                 login.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
                 Ok(AdminConnection::log_in(login, stream, BoundChannel).await)
@@ -140,14 +139,15 @@ impl AdminConnection {
         tls: impl TlsConnect<S, Stream: Send + 'static>,
     ) -> Result<AdminConnection, tokio_postgres::Error> {
         let (client, mut connection) = login.dbname("quorate").connect_raw(stream, tls).await?;
-        let [is_stale, is_quiet] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let (stale, quiet) = (is_stale.clone(), is_quiet.clone());
+        let [is_stale, is_quiet, is_terse] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
+        let (stale, quiet, terse) = (is_stale.clone(), is_quiet.clone(), is_terse.clone());
         tokio::spawn(async move {
             let mut messages = futures::stream::poll_fn(|context| connection.poll_message(context));
             while let Some(Ok(AsyncMessage::Notice(notice))) = messages.next().await {
                 stale.fetch_or(notice.message().starts_with(STALE_MAP), Ordering::Relaxed);
                 if quiet.load(Ordering::Relaxed)
-                    || notice.severity() == "NOTICE" && progress::show(notice.message())
+                    || notice.severity() == "NOTICE"
+                        && (terse.load(Ordering::Relaxed) || progress::show(notice.message()))
                 {
                     continue;
                 }
@@ -156,7 +156,13 @@ impl AdminConnection {
                 notice.hint().inspect(|hint| say(&format!("hint: {hint}")));
             }
         });
-        Ok(AdminConnection { client, is_stale, is_quiet })
+        Ok(AdminConnection { client, is_stale, is_quiet, is_terse })
+    }
+
+    /// For a caller that tells of the progress itself, and needs each error's SQLSTATE.
+    pub fn into_client(self) -> Client {
+        self.is_terse.store(true, Ordering::Relaxed);
+        self.client
     }
 
     pub fn quiet(self) -> AdminConnection {
@@ -216,6 +222,19 @@ impl AdminConnection {
         }
         Ok(())
     }
+}
+
+/// To an admin port or a client port.
+pub async fn connect_tls(
+    tls: &TlsConnector,
+    host: &str,
+    port: u16,
+) -> anyhow::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    let mut tcp = TcpStream::connect((host, port)).await?;
+    tcp.set_nodelay(true)?;
+    tcp.write_all(&TLS_REQUEST).await?;
+    anyhow::ensure!(tcp.read_u8().await? == b'S', "it is no admin port: it offers no TLS");
+    Ok(tls.connect(ServerName::try_from(host.to_owned())?, tcp).await?)
 }
 
 fn typed(text: Option<&str>, kind: Option<ColumnType>) -> Value {

@@ -23,6 +23,7 @@ mod statements;
 mod status;
 mod top;
 mod trust;
+mod units;
 mod upgrade;
 
 use crate::demo;
@@ -105,6 +106,12 @@ pub enum CliCommand {
     Server(admin::ServerArgs),
     #[command(about = about("SHOW USAGE"))]
     Usage(admin::UsageArgs),
+    /// Print the statements that instances of a deployment unit lack. Without a file, print the moves that are left of a rebalancing (SHOW PLAN).
+    Plan(units::PlanArgs),
+    /// Create or update instances of a deployment unit, in waves. A second run goes on where the first has stopped.
+    Apply(units::ApplyArgs),
+    /// Remove an instance of a deployment unit, with its databases. Their backups stay.
+    Destroy(units::DestroyArgs),
     /// Bring a whole PostgreSQL into a logical server: roles with passwords, and databases with all that is in them.
     Import(migrate::ImportArgs),
     /// Write a logical server, with its roles and their passwords, as a script for any PostgreSQL.
@@ -186,6 +193,9 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Availability(args) => block_on(admin::availability(args)),
         CliCommand::Server(args) => block_on(admin::server(args)),
         CliCommand::Usage(args) => block_on(admin::usage(args)),
+        CliCommand::Plan(args) => block_on(units::plan(args)),
+        CliCommand::Apply(args) => block_on(units::apply(args)),
+        CliCommand::Destroy(args) => block_on(units::destroy(args)),
         CliCommand::Import(args) => block_on(migrate::import(args)),
         CliCommand::Export(args) => block_on(migrate::export(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),

@@ -5,7 +5,7 @@ use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand, error::
 use quorate_admin::statements::spec_of;
 
 /// Each is the `SHOW` of that name.
-const SHOWN: [&str; 14] = [
+const SHOWN: [&str; 13] = [
     "nodes",
     "servers",
     "databases",
@@ -16,7 +16,6 @@ const SHOWN: [&str; 14] = [
     "ring",
     "throttle",
     "balance",
-    "plan",
     "sessions",
     "load",
     "activity",

@@ -170,7 +170,8 @@ impl<'a> Layout<'a> {
         let is_following = database.is_following();
         let promises =
             [!is_following, false].map(|is_primary| Promised::default().plus(&objective, is_primary));
-        let is_idle = (database.phase == Phase::Stable || is_following) && database.operation.is_none();
+        let is_idle = (matches!(database.phase, Phase::Stable | Phase::Asleep) || is_following)
+            && database.operation.is_none();
         let entry = DatabaseEntry {
             id: database.id,
             server: database.server,

@@ -187,6 +187,8 @@ impl PartitionMap {
             && database.current.k == 1;
         let unfinished =
             Some(database.current.voters.clone()).filter(|voters| is_finishable && !voters.is_empty());
+        // Its commits were archived before it slept.
+        let unfinished = unfinished.or_else(|| (is_dropped && database.is_asleep()).then(Default::default));
         for archive in Vec::from_iter(self.backups.of(id).map(|record| record.id)) {
             let Ok(record) = self.archive_mut(archive) else { continue };
             record.name.clone_from(&name);

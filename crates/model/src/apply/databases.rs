@@ -117,6 +117,7 @@ impl PartitionMap {
         if matches!(change, DatabaseChange::HandOver { .. }) && !self.is_draining(&next) {
             return Err(CommandError::Stale { database: id, expected: version, found });
         }
+        let sleep_facts = self.sleep_facts(&next, &change)?;
         let mut applied = CommandResult::Version(version + 1);
         if let DatabaseChange::AllocateReplica { node } = change {
             self.check_takes_replicas(node)?;
@@ -138,6 +139,9 @@ impl PartitionMap {
         }
         next.version = version + 1;
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
+        if !sleep_facts.is_empty() {
+            self.set_database_facts(id, sleep_facts)?;
+        }
         if next.epoch.data_loss > self.database(id)?.epoch.data_loss {
             self.distrust_password(id);
         }

@@ -16,10 +16,11 @@ mod regions;
 mod restores;
 mod roles;
 mod servers;
+mod sleep;
 mod tenants;
 mod transition;
 
-pub use names::{check_database_name, check_node_name};
+pub use names::{check_database_name, check_name, check_node_name};
 
 use crate::map::{MAX_ARCHIVE_EVENTS, MAX_EVENTS, MAX_THROTTLING_EVENTS};
 use crate::{
@@ -78,6 +79,9 @@ impl PartitionMap {
             Command::Batch(commands) => {
                 Ok(CommandResult::Batch(commands.into_iter().map(|c| self.apply(c)).collect()))
             }
+            Command::Atomic(commands) => self.all_or_nothing(|map| {
+                commands.into_iter().try_fold(CommandResult::Done, |_, command| map.apply(command))
+            }),
             Command::Record(event) => {
                 self.record(event);
                 Ok(CommandResult::Done)

@@ -4,7 +4,7 @@ use crate::CommandError;
 use crate::map::{MAX_NAME, RESERVED_DATABASES};
 
 /// Names are lower-case identifiers, so that they need no quotes in SQL, DNS labels or file names.
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), CommandError> {
+pub fn check_name(what: &str, name: &str) -> Result<(), CommandError> {
     let valid_start = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_');
     let valid_chars =
         name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_' || c == '-');

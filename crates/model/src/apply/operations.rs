@@ -180,7 +180,7 @@ impl PartitionMap {
         if database.is_following() {
             return Err(self.not_owned(database.server));
         }
-        if database.phase != Phase::Stable {
+        if !matches!(database.phase, Phase::Stable | Phase::Asleep | Phase::Waking) {
             return Err(CommandError::WrongPhase(format!(
                 "database \"{}\" is {}; wait until it is stable",
                 self.full_name(database),

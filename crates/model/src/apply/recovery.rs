@@ -29,7 +29,9 @@ impl PartitionMap {
             ) {
                 database.epoch = database.epoch.next_primary();
                 database.epoch.primary += JUMP;
-                database.phase = Phase::Electing { coordinator: survivor };
+                if !database.is_asleep() {
+                    database.phase = Phase::Electing { coordinator: survivor };
+                }
             }
         }
         let jumps = self.cluster_settings.entry(ID_JUMPS.to_owned()).or_default();

@@ -143,6 +143,10 @@ impl Database {
                 }
                 (self.current, self.phase) = (current, Phase::HandingOver { end });
             }
+            DatabaseChange::Sleep { .. } if self.is_falling_asleep() => self.phase = Phase::Asleep,
+            DatabaseChange::Sleep { .. } => return Err(wrong_phase(self, "sleep")),
+            DatabaseChange::Wake { .. } if self.is_asleep() => self.phase = Phase::Waking,
+            DatabaseChange::Wake { .. } => return Err(wrong_phase(self, "wake")),
             DatabaseChange::Switch { coordinator, to } => {
                 if self.phase != Phase::Stable {
                     return Err(wrong_phase(self, "switch over"));

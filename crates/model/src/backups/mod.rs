@@ -362,6 +362,11 @@ impl ArchiveRecord {
         self.facts.insert(format!("{ABSENT}{from_ms}"), until_ms.to_string());
     }
 
+    /// Whether an operator waits for such a job.
+    pub fn is_asked_for(&self, kind: RequestedJobKind) -> bool {
+        self.requested(kind).asked > self.requested(kind).answered
+    }
+
     /// What is known of the branch that the database writes now.
     pub fn contents_of(&self, database: &Database) -> Option<&ArchiveContents> {
         self.contents.as_ref().filter(|contents| contents.data_loss == database.epoch.data_loss)

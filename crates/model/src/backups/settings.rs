@@ -63,3 +63,10 @@ pub struct ArchivePolicy<'m> {
     pub max_replay_ms: u64,
     pub proof_every_ms: Option<u64>,
 }
+
+impl ArchivePolicy<'_> {
+    /// The greatest age of the last base backup. Retention can delete nothing that is newer.
+    pub fn base_every_ms(&self) -> u64 {
+        (7 * 86_400_000).min(self.keep_ms / 2)
+    }
+}

@@ -56,7 +56,9 @@ impl PartitionMap {
         let replacement = self.backups.restores.get(&restored)?.replaces.as_ref()?;
         match self.databases.get(&replacement.database).map(|database| &database.phase) {
             None | Some(Phase::Dropping) => Some("the database that it was to replace has been dropped"),
-            Some(Phase::Stable | Phase::Joint | Phase::Switching { .. }) if replacement.only_if_lost => {
+            Some(Phase::Stable | Phase::Joint | Phase::Switching { .. } | Phase::Asleep)
+                if replacement.only_if_lost =>
+            {
                 Some("the database is open again, and nothing had to be given up")
             }
             Some(_) => None,

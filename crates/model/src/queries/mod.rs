@@ -13,6 +13,7 @@ pub mod postgres;
 mod progress;
 pub mod promises;
 pub mod setting_values;
+pub mod sleep;
 mod tenant_queries;
 pub mod unstored_end;
 pub mod upgrade;

@@ -201,12 +201,16 @@ pub enum Phase {
     },
     Dropping,
     /// Another region owns it. All replicas are standbys and learners, and `current` names none of them. Since 0.9, like
-    /// the next.
+    /// those below.
     Following,
     /// It has stopped for a switch to the other region. Every member has the WAL up to `end`.
     HandingOver {
         end: Position,
     },
+    /// No replica runs. The next primary is elected when somebody needs it.
+    Asleep,
+    /// The replicas are starting, for an election.
+    Waking,
 }
 
 impl Phase {
@@ -222,6 +226,8 @@ impl Phase {
             Phase::Dropping => "dropping",
             Phase::Following => "following",
             Phase::HandingOver { .. } => "handing over",
+            Phase::Asleep => "asleep",
+            Phase::Waking => "waking",
         }
     }
 
@@ -318,6 +324,14 @@ impl Database {
         self.phase == Phase::Following
     }
 
+    pub fn is_asleep(&self) -> bool {
+        self.phase == Phase::Asleep
+    }
+
+    pub fn is_falling_asleep(&self) -> bool {
+        matches!(self.phase, Phase::Switching { to, .. } if to == Some(self.current.primary))
+    }
+
     /// Invariants of the record itself (safety:valid-configuration). Checked after every change.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.is_following() {
@@ -346,7 +360,7 @@ impl Database {
         if self.members().into_iter().any(|r| self.is_barred(r)) {
             return Err("a replica that is incomplete cannot be a member of a configuration");
         }
-        if matches!(self.phase, Phase::Stable | Phase::Creating | Phase::Switching { .. })
+        if matches!(self.phase, Phase::Stable | Phase::Creating | Phase::Switching { .. } | Phase::Asleep)
             && !self.previous.is_empty()
         {
             return Err("a settled database has no previous configuration");

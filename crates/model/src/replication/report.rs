@@ -63,6 +63,12 @@ pub struct ReplicaDetails {
     /// Of a replica that follows another region: the WAL that it needs next is gone. Its data is whole, but old.
     #[serde(skip_serializing_if = "is_default")]
     pub is_stranded: bool,
+    /// Of a primary that is ready to sleep.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sleep_offer: Option<crate::sleep::SleepOffer>,
+    /// Of one that is due to sleep, and cannot.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kept_awake_by: Option<String>,
 }
 
 /// Of a database whose transaction ids are old enough for a warning.

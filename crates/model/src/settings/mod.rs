@@ -40,6 +40,8 @@ pub enum SettingKind {
     RegionName,
     /// Of extensions, stored with commas between them.
     Names,
+    /// A line of text that changes no behaviour.
+    Label,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub enum SettingGroup {
     Replication,
     Backups,
     Placement,
+    Sleep,
+    Units,
 }
 
 impl SettingScope {

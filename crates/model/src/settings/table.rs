@@ -181,4 +181,20 @@ settings! {
     DISK_LIMIT_PERCENT "disk_limit_percent": Integer(1, 100) = "80", CLUSTER, Placement;
     /// UNDROP DATABASE works for this long, if disks allow.
     KEEP_DROPPED_S "keep_dropped_s": Integer(0, u32::MAX) = "604800", CLUSTER, Placement;
+
+    /// A database without a statement or a login for this long stops its processes. The next one wakes it.
+    SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep, needs Sleep;
+    /// Memory of each node for the awake replicas of such databases. They never get more than half of the node's.
+    AWAKE_MEMORY "awake_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", CLUSTER, Sleep, needs Sleep;
+
+    /// The deployment unit that the server is an instance of. `quorate apply` sets this and those below.
+    UNIT "unit": Label = "", SERVER, Units, needs Units;
+    /// What the instance is for.
+    UNIT_PURPOSE "unit_purpose": Label = "", SERVER, Units, needs Units;
+    /// The last version of the unit that was applied whole.
+    UNIT_VERSION "unit_version": Label = "", SERVER, Units, needs Units;
+    /// The version that is being applied.
+    UNIT_PENDING "unit_pending": Label = "", SERVER, Units, needs Units;
+    /// A digest of the scripts that the database has run, so that a plan need not wake it.
+    UNIT_SCRIPTS "unit_scripts": Label = "", DATABASE, Units, needs Units;
 }

@@ -69,7 +69,7 @@ pub(super) async fn register(
     map: &MapHandle,
     node: NodeId,
     facts: Facts,
-    sources: (Arc<Postgres>, Arc<NodeSecrets>),
+    sources: (Arc<Postgres>, Arc<NodeSecrets>, TenantUsers),
     stop: &CancellationToken,
 ) {
     let mut with_facts = PartitionMap::clone(&map.last_known());
@@ -79,12 +79,12 @@ pub(super) async fn register(
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow(map.clone(), node, facts, sources)));
 }
 
-/// Neither an extension or a locale that is installed, nor a new secret needs a restart.
+/// Neither an extension or a locale that is installed, nor a new secret or user needs a restart.
 async fn follow(
     map: MapHandle,
     node: NodeId,
     mut facts: Facts,
-    (postgres, secrets): (Arc<Postgres>, Arc<NodeSecrets>),
+    (postgres, secrets, users): (Arc<Postgres>, Arc<NodeSecrets>, TenantUsers),
 ) {
     let (mut keys, mut password) = (secrets.cluster_keys.subscribe(), secrets.admin_password.subscribe());
     loop {
@@ -96,6 +96,9 @@ async fn follow(
         let postgres = postgres.clone();
         let mut now = tokio::task::spawn_blocking(move || postgres.offers()).await.unwrap_or_default();
         now.extend(secrets.facts());
+        if users.count() > 0 {
+            add_users(&users, &mut now);
+        }
         if now.iter().any(|(name, value)| facts.get(name) != Some(value)) {
             facts.extend(now);
             propose(map.clone(), node, facts.clone()).await;

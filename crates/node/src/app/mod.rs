@@ -252,7 +252,7 @@ impl App {
             wal_dir: self.operator.config.wal_dir.clone(),
             run_dir: plan.run_dir,
             postgres: postgres.clone(),
-            users,
+            users: users.clone(),
             limits: plan.limits.clone(),
             disks: plan.disks.clone(),
             map: map.watch(),
@@ -300,7 +300,7 @@ impl App {
         if is_new {
             facts::require_tls_of_new_cluster(map, &stop).await;
         }
-        facts::register(map, node, facts, (postgres, plan.secrets), &stop).await;
+        facts::register(map, node, facts, (postgres, plan.secrets, users), &stop).await;
         tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(
             map.clone(),
             node,
@@ -349,6 +349,16 @@ impl App {
             count: Box::new(move |server, counter, amount| meter.add(server, counter, amount)),
         };
         self.operator.geo.start(parts, &stop);
+        let sleeper = crate::sleep::Sleeper {
+            map: map.clone(),
+            peers: peers.clone(),
+            agent: agent.clone(),
+            gates: gates.clone(),
+            sessions: proxy.session_control(),
+            backups: backups.clone(),
+            geo: self.operator.geo.clone(),
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(sleeper.run()));
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
             agent,

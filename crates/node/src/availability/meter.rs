@@ -69,7 +69,8 @@ impl Meter {
             if !map.availability.is_measured() {
                 witness.untold.clear();
             }
-            database.replicas_on(self.me).next().is_some() || !witness.untold.is_empty()
+            database.replicas_on(self.me).next().is_some() && !database.is_asleep()
+                || !witness.untold.is_empty()
         });
     }
 

@@ -91,6 +91,10 @@ impl Measurement {
             let (now, now_ms) = (boot_now(), unix_ms());
             let was_suspended = millis_between(std::mem::replace(&mut sampled_at, now), now) > SUSPENDED_MS;
             self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
+                // Like one that is being created, it opens without having been interrupted.
+                if known.is_dormant(database, now_ms) {
+                    return observation::Observation::Creating;
+                }
                 let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
                 let evidence = Evidence {
                     pulse,

@@ -37,6 +37,10 @@ const OPEN: SeriesSpec = gauge_of(
     "quorate_database_open",
     "1 on the node whose primary serves clients, 0 on the others with a copy.",
 );
+const ASLEEP: SeriesSpec = gauge_of(
+    "quorate_database_asleep",
+    "1 while it sleeps, falls asleep or wakes. It has no `quorate_database_open` then.",
+);
 const COPIES: SeriesSpec =
     gauge_of("quorate_database_copies", "Its voting copies that are not known to be lost.");
 const WANTED: SeriesSpec = gauge_of("quorate_database_copies_wanted", "The copies that it should have.");
@@ -109,8 +113,9 @@ const GEO_COPIES: SeriesSpec =
     gauge_of("quorate_geo_copies", "At the owner's primary: the copies in the other region that follow it.");
 
 /// For the reference.
-pub const DATABASE_SERIES: [SeriesSpec; 20] = [
+pub const DATABASE_SERIES: [SeriesSpec; 21] = [
     OPEN,
+    ASLEEP,
     COPIES,
     WANTED,
     FAILOVERS,
@@ -225,7 +230,11 @@ impl DatabaseMetrics {
             if database.is_following() {
                 page.add(&COPIES, &labels, database.copies().filter(is_up).count());
             } else {
-                page.add(&OPEN, &labels, u8::from(is_open));
+                let is_dormant = map.is_dormant(database, self.context.now_ms());
+                page.add(&ASLEEP, &labels, u8::from(is_dormant));
+                if !is_dormant {
+                    page.add(&OPEN, &labels, u8::from(is_open));
+                }
                 page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
             }
             page.add(&WANTED, &labels, database.copies);

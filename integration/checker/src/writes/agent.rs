@@ -12,7 +12,7 @@ use quorate_model::position::{Relation, relate};
 use quorate_model::{
     Configuration, Database, Epoch, GateReport, HistoryEntry, InstanceRole, NodeId, ReplicaId, RunState,
 };
-use quorate_reconfig_agent::agent::fencing::{FenceEffect, ReplicaTask, route};
+use quorate_reconfig_agent::agent::fencing::{FenceEffect, ReplicaTask, may_wake_as_primary, route};
 use quorate_reconfig_agent::decide::{Fenced, OrderAction, OrderError, OrderKind, OrderReply, PromoteReply};
 use quorate_reconfig_agent::tunnel::Route;
 use std::collections::BTreeSet;
@@ -77,6 +77,7 @@ pub fn execute(state: &mut WritesState, letter: OrderKey, what: OrderAction) -> 
         OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
             return Some(retire(state, id, epoch));
         }
+        OrderAction::Sleep => return Some(sleep(state, id, epoch)),
     };
     Some(outcome)
 }
@@ -237,6 +238,27 @@ fn retire(state: &mut WritesState, id: ReplicaId, epoch: Epoch) -> Outcome {
     Ok(OrderReply::Retired { kept: 0, cut: 0 })
 }
 
+/// Like [`retire`], for a primary whose offer stands and whose node knows the phase.
+fn sleep(state: &mut WritesState, id: ReplicaId, epoch: Epoch) -> Outcome {
+    let node = state.replicas.get(&id).ok_or_else(failure)?.node;
+    let knows = state.map_at(node).database().is_some_and(Database::is_falling_asleep);
+    if !state.replica(id).is_some_and(|primary| std::mem::take(&mut primary.offers_sleep)) || !knows {
+        return Err(failure());
+    }
+    retire(state, id, epoch)?;
+    state.replica(id).ok_or_else(failure)?.slept_in = Some(epoch.term());
+    Ok(OrderReply::Asleep(Default::default()))
+}
+
+/// The reconciler ends. As after a power loss, the next one knows only the files.
+fn rest(state: &mut WritesState, id: ReplicaId, database: &Database) {
+    if let Some(replica) =
+        state.replica(id).filter(|replica| replica.fencing.is_at_rest(database) && replica.work.is_empty())
+    {
+        power_off(replica);
+    }
+}
+
 fn demote(replica: &mut ModelReplica, id: ReplicaId, epoch: Epoch) -> Result<(), OrderError> {
     if replica.fencing.demote(id, epoch.term())? {
         replica.gate = GateReport::Closed;
@@ -386,6 +408,9 @@ pub fn reconcile(state: &mut WritesState, id: ReplicaId, rewinds: bool) {
     if !database.replicas.contains_key(&id) {
         return discard(state, id, &map);
     }
+    if database.is_asleep() {
+        return rest(state, id, database);
+    }
     lease::recompute(state, id);
     let duty = state.replicas[&id].fencing.next_task(id, database);
     if let ReplicaTask::Rewind(route) = &duty
@@ -437,13 +462,16 @@ fn rewind(state: &mut WritesState, id: ReplicaId, from: &Route) {
     replica.fencing.started();
 }
 
-/// The reconciler starts a stopped instance, always as a standby.
+/// The reconciler starts a stopped instance: as a standby, unless it wakes as the primary.
 pub fn start(state: &mut WritesState, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let map = state.map_at(replica.node).clone();
     let Some(database) = map.database() else { return };
     if !database.replicas.contains_key(&id) {
         return discard(state, id, &map);
+    }
+    if database.is_asleep() {
+        return rest(state, id, database);
     }
     let switching = matches!(database.phase, quorate_model::Phase::Switching { .. });
     let Some(replica) = state.replica(id) else { return };
@@ -452,6 +480,16 @@ pub fn start(state: &mut WritesState, id: ReplicaId) {
     }
     replica.fencing.retired = false;
     replica.downstream = None;
+    let is_marked = replica.slept_in.take().is_some_and(|term| may_wake_as_primary(id, database, term));
+    if is_marked
+        || replica.mutation == Mutation::AllWakeAsPrimaries && database.phase == quorate_model::Phase::Waking
+    {
+        replica.cut_upstream();
+        replica.instance =
+            ModelInstance::new(ModelMode::Primary, replica.instance.log.clone(), empty_sync_names());
+        replica.instance.log.push(WalEntry::Woken(id));
+        return replica.fencing.woke_as_primary(database);
+    }
     replica.instance.mode = ModelMode::Standby;
     if replica.fencing.run == RunState::Divergent {
         replica.fencing.started_divergent();
@@ -511,6 +549,7 @@ pub fn power_off(replica: &mut ModelReplica) {
         led: replica.led,
         floor: replica.floor,
         file: replica.file.clone(),
+        slept_in: replica.slept_in,
         mutation: replica.mutation,
         ..ModelReplica::new(replica.node, replica.fencing.promise(), instance)
     };

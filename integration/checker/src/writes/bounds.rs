@@ -59,6 +59,8 @@ pub struct WriteBounds {
     pub forced_recoveries: u8,
     /// Operations that an operator cancels.
     pub cancels: u8,
+    /// Offers of an idle primary to sleep.
+    pub sleeps: u8,
     pub faults: u8,
     pub kinds: BTreeSet<ModelFault>,
     /// Whether divergent replicas are rewound. Rebuilding them instead saves states.

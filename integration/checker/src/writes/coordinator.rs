@@ -204,6 +204,7 @@ fn report(
     report.promise = replica.fencing.promise();
     report.timeline = replica.instance.timeline();
     report.gate = replica.gate;
+    report.details.sleep_offer = replica.offers_sleep.then(Default::default);
     // Only rewinds need the position.
     report.position = bounds.rewinds.then(|| replica.instance.position());
     report.streaming = replica
@@ -216,7 +217,8 @@ fn report(
 
 /// Removes details that no decision uses.
 fn without_details(trigger: Trigger) -> Trigger {
-    Trigger { reason: String::new(), reported_by: None, detect_ms: 0, ..trigger }
+    let reason = if trigger.is_wake() { trigger.reason.clone() } else { String::new() };
+    Trigger { reason, reported_by: None, detect_ms: 0, ..trigger }
 }
 
 fn apply(state: &mut WritesState, command: Command) -> Result<CommandResult, CommandError> {

@@ -17,6 +17,7 @@ pub mod state;
 use crate::decisions::{Decisions, Mutation};
 pub use bounds::{ModelFault, TRANSIENT_FAULTS, WriteBounds};
 use postgres::{ModelMode, WalEntry};
+use quorate_model::sleep::WakeCause;
 use quorate_model::{Command, GateReport, NodeId, ReplicaId};
 use state::{GrantInFlight, OrderInProgress, OrderKey, WritesState};
 use stateright::{Model, Property};
@@ -54,6 +55,10 @@ pub enum WriteAction {
     ForceRecover,
     /// An operator cancels the running operation.
     Cancel,
+    /// The primary is idle, and offers to sleep.
+    Offer(ReplicaId),
+    /// A client asks for a database that sleeps.
+    Wake,
     Crash(ReplicaId),
     GracefulStop(ReplicaId),
     Lose(ReplicaId),
@@ -125,6 +130,7 @@ impl WritesModel {
         if let Some(record) = state.map.database() {
             let missing = record.replicas.keys().filter(|r| !state.replicas.contains_key(r));
             actions.extend(missing.map(|r| WriteAction::Build(*r)));
+            actions.extend(record.is_asleep().then_some(WriteAction::Wake));
         }
         if self.bounds.leases {
             actions.extend(lease::requestable(state).into_iter().map(WriteAction::RequestGrant));
@@ -145,6 +151,9 @@ impl WritesModel {
             let sessions = matches!(replica.gate, GateReport::Open(_) | GateReport::Held);
             if replica.is_primary() && sessions && state.spent.writes < self.bounds.writes {
                 actions.push(WriteAction::Write(*id));
+            }
+            if replica.gate.is_open() && state.spent.sleeps < self.bounds.sleeps {
+                actions.push(WriteAction::Offer(*id));
             }
             if replica.instance.mode != ModelMode::Down && self.may_inject(state, ModelFault::Crash) {
                 actions.push(WriteAction::Crash(*id));
@@ -198,6 +207,13 @@ impl WritesModel {
                 state.spent.writes += 1;
                 if let Some(replica) = state.replica(id) {
                     replica.instance.log.push(WalEntry::Write(number));
+                    replica.offers_sleep = false;
+                }
+            }
+            WriteAction::Offer(id) => {
+                state.spent.sleeps += 1;
+                if let Some(replica) = state.replica(id) {
+                    replica.offers_sleep = true;
                 }
             }
             WriteAction::Acknowledge(id) if !self.may_acknowledge(state, id) => {}
@@ -241,9 +257,11 @@ impl WritesModel {
                 }
                 coordinator::coordinate(state, &self.bounds, &self.decisions, zombie, late);
             }
-            WriteAction::Switchover | WriteAction::Move | WriteAction::ForceRecover | WriteAction::Cancel => {
-                operate(state, action)
-            }
+            WriteAction::Switchover
+            | WriteAction::Move
+            | WriteAction::ForceRecover
+            | WriteAction::Cancel
+            | WriteAction::Wake => operate(state, action),
             WriteAction::PowerOn(node) => {
                 state.off.remove(&node);
                 self.reopen(state, node);
@@ -346,6 +364,10 @@ fn operate(state: &mut WritesState, action: &WriteAction) {
             let Some(from) = last else { return };
             Command::BeginMove { database, from, to: SPARE, now_ms }
         }
+        WriteAction::Wake => {
+            let Some(wake) = state.map.0.wake(record, WakeCause::Use, now_ms) else { return };
+            wake
+        }
         WriteAction::ForceRecover => Command::BeginForceRecover { database, candidate: None, now_ms },
         WriteAction::Cancel => {
             let Some(operation) = record.operation else { return };
@@ -359,7 +381,8 @@ fn operate(state: &mut WritesState, action: &WriteAction) {
             WriteAction::Switchover => spent.switchovers += 1,
             WriteAction::Move => spent.moves += 1,
             WriteAction::ForceRecover => spent.forced_recoveries += 1,
-            _ => spent.cancels += 1,
+            WriteAction::Cancel => spent.cancels += 1,
+            _ => {}
         }
     }
 }

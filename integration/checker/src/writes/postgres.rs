@@ -18,6 +18,8 @@ pub enum WalEntry {
     Fork { by: ReplicaId, nth: u8 },
     /// The shutdown checkpoint.
     Shutdown,
+    /// What PostgreSQL writes by itself once it runs as a primary again.
+    Woken(ReplicaId),
 }
 
 impl WalEntry {
@@ -112,7 +114,7 @@ impl ModelInstance {
             match entry {
                 WalEntry::Row(epoch) => drop(rows.entry(epoch.term()).or_insert(timeline)),
                 WalEntry::Fork { .. } => timeline.0 += 1,
-                WalEntry::Write(_) | WalEntry::Shutdown => {}
+                WalEntry::Write(_) | WalEntry::Shutdown | WalEntry::Woken(_) => {}
             }
         }
         rows.into_iter().collect()

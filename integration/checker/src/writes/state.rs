@@ -95,6 +95,9 @@ pub struct ModelReplica {
     pub floor: Option<Position>,
     /// The last route, as stored in a local file. Only a mutant writes one.
     pub file: Option<Route>,
+    pub offers_sleep: bool,
+    /// The term in which it went to sleep as the primary. It survives a power loss.
+    pub slept_in: Option<Epoch>,
     pub mutation: Mutation,
 }
 
@@ -112,6 +115,8 @@ impl ModelReplica {
             work: Vec::new(),
             floor: None,
             file: None,
+            offers_sleep: false,
+            slept_in: None,
             mutation: Mutation::None,
         }
     }
@@ -188,6 +193,7 @@ pub struct WriteBudgetUsed {
     pub moves: u8,
     pub forced_recoveries: u8,
     pub cancels: u8,
+    pub sleeps: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -32,6 +32,8 @@ pub struct SimDiskContent {
     pub promise: Epoch,
     /// The promise at the time of the base backup.
     pub built_in: Epoch,
+    /// The term in which it went to sleep as the primary, until its next start.
+    pub slept_in: Option<Epoch>,
 }
 
 impl SimDisk {

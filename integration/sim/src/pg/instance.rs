@@ -4,7 +4,7 @@
 use super::disk::{SimDisk, SimDiskContent, SimDisks};
 use super::downstream::SimDownstream;
 use super::server::{SimRole, SimServer, SimSyncNames};
-use crate::conditions::{Conditions, DiskFault};
+use crate::conditions::{Conditions, DiskFault, PlantedBug};
 use crate::dice::SimRng;
 use crate::net::wire::PipeMessage;
 use crate::oracle::Oracle;
@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const POSITION_DEADLINE: Duration = Duration::from_secs(5);
+const SLEEP_DEADLINE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(1);
 /// The longest time between the first and the last backend's exit in a fast shutdown.
 const BACKEND_EXIT_SPREAD_MS: u64 = 20;
@@ -178,6 +179,7 @@ impl SimInstance {
             context.conditions.clone(),
             context.oracle.clone(),
         );
+        self.disk.content().slept_in = None;
         server.set_names(names);
         server.set_role(role);
         // Records can survive a crash without a flush that the oracle saw.
@@ -440,6 +442,39 @@ impl ReplicaInstance for SimInstance {
         if !server.has_exited() {
             self.end(&run, !clean);
         }
+        Ok(())
+    }
+
+    async fn sleep(&self, term: Option<Epoch>) -> Result<(), InstanceError> {
+        let is_standby = self.any_server().is_some_and(|server| server.role() == SimRole::Standby);
+        if let Some(server) = self
+            .any_server()
+            .filter(|_| is_standby && self.context.conditions.plant == Some(PlantedBug::StandbyCheckpoints))
+        {
+            server.set_role(SimRole::Primary);
+        }
+        self.stop(StopMode::Fast, SLEEP_DEADLINE).await?;
+        let mut content = self.disk.content();
+        content.slept_in = term.or(content.slept_in);
+        Ok(())
+    }
+
+    fn slept_in(&self) -> Option<Epoch> {
+        self.disk.content().slept_in
+    }
+
+    async fn wake_primary(&self) -> Result<(), InstanceError> {
+        let _only_one = self.lifecycle.lock().await;
+        self.check_space()?;
+        let run = self.launch(SimRole::Primary, SimSyncNames::default());
+        self.process.send_replace(PostmasterState::Starting { pid: run.pid });
+        sleep(self.context.conditions.startup_time()).await;
+        if run.server.has_exited() {
+            return Err(InstanceError::Exited("while it was starting".to_owned()));
+        }
+        // A primary writes WAL by itself.
+        run.server.append(SimRecordKind::Barrier, self.context.conditions.serial());
+        self.process.send_replace(PostmasterState::Running { pid: run.pid });
         Ok(())
     }
 

@@ -8,7 +8,7 @@ mod stage;
 use crate::conditions::DiskFault;
 use crate::node::ClusterShape;
 use crate::world::SimWorld;
-use quorate_model::Phase;
+use quorate_model::{Database, Phase};
 use quorate_transport::Service;
 use stage::{Interrupted, Stage};
 
@@ -38,6 +38,8 @@ pub enum Scenario {
     Overload,
     /// Two of the map's three voters are lost, the third recovers the cluster, and then they come back.
     LostMajority,
+    /// The database sleeps and wakes again and again, with a fault at any step.
+    Sleep,
 }
 
 type Played = Result<(), Interrupted>;
@@ -47,7 +49,7 @@ impl Scenario {
         let (nodes, map_voters) = match self {
             Scenario::LostMachines | Scenario::LostMajority => (5, 3),
             Scenario::StaleElection => (5, 5),
-            Scenario::RebuiltVoter | Scenario::StaleEntry => (4, 3),
+            Scenario::RebuiltVoter | Scenario::StaleEntry | Scenario::Sleep => (4, 3),
             _ => (3, 3),
         };
         ClusterShape { nodes, map_voters, replaces_map_voters: true }
@@ -68,6 +70,7 @@ impl Scenario {
             Scenario::SlowReplay => slow_replay,
             Scenario::Overload => overload,
             Scenario::LostMajority => lost_majority,
+            Scenario::Sleep => sleep,
         };
         let played = Stage::new(world).and_then(|mut stage| {
             stage.pass(300, 900)?;
@@ -221,4 +224,49 @@ fn overload(s: &mut Stage) -> Played {
         s.pass(20, 150)?;
     }
     s.until(|s| s.world.all_healthy() && s.elections() <= ELECTION_LIMIT)
+}
+
+/// Is played to its end only if each lull has led to sleep.
+fn sleep(s: &mut Stage) -> Played {
+    let steps: [fn(&Database) -> bool; 4] = [
+        Database::is_falling_asleep,
+        Database::is_asleep,
+        |record| record.phase == Phase::Waking,
+        |record| record.primary().is_some(),
+    ];
+    let played = (0..6).try_for_each(|_| {
+        s.world.conditions.lull.send_replace(true);
+        s.until(|s| s.record().is_some_and(|record| record.is_falling_asleep() || record.is_asleep()))?;
+        let (step, record) = (s.world.dice.below(4) as usize, s.record().ok_or(Interrupted::Missed)?);
+        if step > 0 {
+            s.until(|s| s.record().is_some_and(|record| record.is_asleep()))?;
+            s.pass(0, 400)?;
+        }
+        s.world.conditions.lull.send_replace(step < 2 && s.world.dice.chance(700));
+        if step > 1 {
+            s.until(|s| s.record().is_some_and(|record| steps[step..].iter().any(|is_at| is_at(&record))))?;
+        }
+        let voter = record.current.voters.first().copied().filter(|_| s.world.dice.chance(400));
+        let node = record.node_of(voter.unwrap_or(record.current.primary)).ok_or(Interrupted::Missed)?;
+        let fault = s.world.dice.below(5);
+        match fault {
+            0 => s.crash(node),
+            1 => s.kill_postmaster(node),
+            2 => s.isolate(&[node]),
+            3 => s.block(node, Service::Raft),
+            _ => {}
+        }
+        s.pass(100, 1_500)?;
+        s.world.conditions.lull.send_replace(false);
+        s.pass(100, 1_500)?;
+        s.reconnect();
+        s.unblock(node, Service::Raft);
+        if fault == 0 {
+            s.restart(node);
+        }
+        s.pass(500, 1_000)?;
+        s.until(|s| s.world.all_healthy())
+    });
+    s.world.conditions.lull.send_replace(false);
+    played
 }

@@ -45,6 +45,18 @@ impl ReplicaInstance for Instance {
         Instance::stop(self, mode, deadline).await
     }
 
+    async fn sleep(&self, term: Option<Epoch>) -> Result<(), InstanceError> {
+        Instance::sleep(self, term).await
+    }
+
+    fn slept_in(&self) -> Option<Epoch> {
+        Instance::slept_in(self)
+    }
+
+    async fn wake_primary(&self) -> Result<(), InstanceError> {
+        Instance::wake_primary(self).await
+    }
+
     async fn destroy(&self) -> Result<(), InstanceError> {
         Instance::destroy(self).await
     }

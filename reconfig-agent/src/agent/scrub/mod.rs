@@ -51,14 +51,16 @@ impl Agent {
     /// Looks after the database's data whenever this replica is its primary.
     pub(super) async fn watch_data(self, replica: Arc<LocalReplica>) {
         let Some(instance) = replica.instance.real() else { return };
-        while self.replica(replica.id).is_some() {
+        while !replica.state().is_gone {
             sleep(LOOK_INTERVAL).await;
             let Some(database) = self.led_by(&replica) else { continue };
             let is_deposed = |map: &Arc<PartitionMap>| {
                 map.databases.get(&database.id).is_none_or(|now| {
-                    now.primary_since != database.primary_since || now.phase == Phase::Dropping
+                    now.primary_since != database.primary_since
+                        || matches!(now.phase, Phase::Dropping | Phase::Asleep)
                 })
             };
+            let is_deposed = |map: &Arc<PartitionMap>| is_deposed(map) || replica.state().is_gone;
             let mut maps = self.0.watch.clone();
             let analyze = async {
                 if database.lineage.last().is_some_and(|entry| entry.timeline > Timeline(1)) {

@@ -195,6 +195,18 @@ impl ReplicaInstance for FakeInstance {
         Ok(())
     }
 
+    async fn sleep(&self, _: Option<Epoch>) -> Result<(), InstanceError> {
+        self.stop(StopMode::Fast, Duration::ZERO).await
+    }
+
+    fn slept_in(&self) -> Option<Epoch> {
+        None
+    }
+
+    async fn wake_primary(&self) -> Result<(), InstanceError> {
+        Err(InstanceError::NotRunning)
+    }
+
     async fn destroy(&self) -> Result<(), InstanceError> {
         Ok(())
     }
@@ -422,6 +434,10 @@ impl GateControl for Gate {
     fn report(&self, _: DatabaseId) -> (GateReport, u32) {
         (GateReport::Closed, 0)
     }
+    fn uses(&self, _: DatabaseId) -> Option<u64> {
+        Some(0)
+    }
+
     fn renew_leases(&self) {}
 }
 
@@ -544,6 +560,7 @@ impl World {
         let replica = Arc::new(LocalReplica::new(DATABASE, ME, parts, 0));
         let agent = Agent(Arc::new(Inner {
             scrubs: Default::default(),
+            sleepers: Default::default(),
             restorer: Default::default(),
             seeder: Default::default(),
             region_confirmed_until: Default::default(),

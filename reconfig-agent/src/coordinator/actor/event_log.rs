@@ -37,6 +37,12 @@ impl Actor {
             EventDraft::Event { kind, reason, from, to } => Some(Event { kind, reason, from, to, ..event }),
             EventDraft::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
+                // Wakes are many, and would push the failovers out of the log.
+                if progress.is_wake() && decide::failover::is_reelection(progress) {
+                    let steps = self.laps.get(&database.id).map(|laps| laps.steps());
+                    tracing::debug!(database = event.target, ?steps, "awake");
+                    return None;
+                }
                 // The map itself begins the election of a database that is brought back.
                 if progress.trigger.is_none() && map.has_flag(database.id, &IS_NEW) {
                     let (reason, to) = ("undrop database".to_owned(), Some(database.current.primary));

@@ -80,7 +80,7 @@ fn deadline(what: &OrderAction) -> Duration {
         OrderAction::Open => Duration::from_secs(2),
         OrderAction::Attach { .. } | OrderAction::CheckTransactions { .. } => Duration::from_secs(5),
         OrderAction::Barrier { .. } => Duration::from_secs(6),
-        OrderAction::Promote { .. } => Duration::from_secs(20),
+        OrderAction::Promote { .. } | OrderAction::Sleep => Duration::from_secs(20),
         OrderAction::Checkpoint => Duration::from_secs(30),
         OrderAction::PrepareSource => Duration::from_secs(120),
         OrderAction::Retire { drain_ms } | OrderAction::RetireIfDrained { drain_ms } => {

@@ -162,5 +162,7 @@ pub(super) fn failpoint_name(change: &DatabaseChange) -> &'static str {
         DatabaseChange::HandOver { .. } => "record_hand_over",
         DatabaseChange::Remove => "record_remove",
         DatabaseChange::Relocate { .. } => "record_relocate",
+        DatabaseChange::Sleep { .. } => "record_sleep",
+        DatabaseChange::Wake { .. } => "record_wake",
     }
 }

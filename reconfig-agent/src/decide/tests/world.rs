@@ -48,6 +48,8 @@ pub(super) struct World {
     pub steps: Vec<OperationStep>,
     /// Whether rewinds succeed.
     pub rewinds: bool,
+    /// Whether the primary offers to sleep.
+    pub is_idle: bool,
     /// Replicas that have not reported.
     pub unheard: BTreeSet<ReplicaId>,
     /// Replicas that replay their log after a crash.
@@ -102,6 +104,7 @@ impl World {
             claims: BTreeMap::new(),
             steps: Vec::new(),
             rewinds: true,
+            is_idle: false,
             unheard: BTreeSet::new(),
             lagging: BTreeSet::new(),
             starved: BTreeSet::new(),
@@ -250,7 +253,10 @@ impl World {
                         replay_rate: 1 << 20,
                         ..Default::default()
                     },
-                    false => Default::default(),
+                    false => ReplicaDetails {
+                        sleep_offer: self.is_idle.then(Default::default),
+                        ..Default::default()
+                    },
                 },
             };
             let unhealthy_since_ms = self.unwell_since.get(id).copied();
@@ -486,6 +492,13 @@ impl World {
             }
             OrderAction::Checkpoint | OrderAction::PrepareSource | OrderAction::CheckTransactions { .. } => {
                 OrderReply::Done
+            }
+            OrderAction::Sleep if !self.is_idle => {
+                return Err(OrderError::Instance("it is in use again".into()));
+            }
+            OrderAction::Sleep => {
+                fake.gate = GateReport::Closed;
+                OrderReply::Asleep(Default::default())
             }
             OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
                 let at = fake.position;

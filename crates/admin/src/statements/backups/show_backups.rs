@@ -116,7 +116,9 @@ fn live_row(
         (Some(trouble), _) => ("failing", Some(trouble)),
         (None, Some((state, detail))) => (state, Some(detail)),
         _ if !has_base => ("starting", Some("it cannot be restored before its first base backup".to_owned())),
-        _ if status.is_none() => ("unknown", Some("its primary's node does not answer".to_owned())),
+        _ if status.is_none() && !database.is_asleep() => {
+            ("unknown", Some("its primary's node does not answer".to_owned()))
+        }
         _ => (
             "ok",
             record.and_then(|record| {

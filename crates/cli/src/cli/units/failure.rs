@@ -1,0 +1,68 @@
+//! Why a step has failed, and whether a new plan may get further.
+
+use quorate_units::UnitError;
+use tokio_postgres::error::SqlState;
+
+#[derive(Debug)]
+pub struct StepFailure {
+    pub error: anyhow::Error,
+    pub may_pass: bool,
+}
+
+pub type Stepped<T> = Result<T, StepFailure>;
+
+/// A lost connection, a failover, a conflict or a lack of room.
+fn is_transient(error: &tokio_postgres::Error) -> bool {
+    error.code().is_none_or(|code| {
+        ["08", "40", "53", "57P"].iter().any(|class| code.code().starts_with(class))
+            && *code != SqlState::CONFIGURATION_LIMIT_EXCEEDED
+            && *code != SqlState::DISK_FULL
+    })
+}
+
+fn described(error: &tokio_postgres::Error, place: &str, hint: Option<&str>) -> anyhow::Error {
+    let Some(refusal) = error.as_db_error() else {
+        return anyhow::anyhow!("{place}the connection was lost: {error}");
+    };
+    let detail = refusal.detail().map(|detail| format!(". {detail}")).unwrap_or_default();
+    let hint = hint.or(refusal.hint()).map(|hint| format!("; hint: {hint}")).unwrap_or_default();
+    anyhow::anyhow!("{place}{} ({}){detail}{hint}", refusal.message(), refusal.code().code())
+}
+
+impl StepFailure {
+    pub fn lasting(error: impl Into<anyhow::Error>) -> StepFailure {
+        StepFailure { error: error.into(), may_pass: false }
+    }
+
+    pub fn passing(error: anyhow::Error) -> StepFailure {
+        StepFailure { error, may_pass: true }
+    }
+
+    /// Of a statement in a unit's SQL file.
+    pub fn of_script(error: &tokio_postgres::Error, place: &str) -> StepFailure {
+        let hint = (error.code() == Some(&SqlState::ACTIVE_SQL_TRANSACTION))
+            .then_some("give it a file of its own, with the line \"-- quorate: no transaction\"");
+        StepFailure { error: described(error, &format!("{place}: "), hint), may_pass: is_transient(error) }
+    }
+}
+
+/// Of the command's own statements. Another run may have been first, or an operation may have to end.
+impl From<tokio_postgres::Error> for StepFailure {
+    fn from(error: tokio_postgres::Error) -> StepFailure {
+        let races = ["42710", "42P04", "42P06", "42P07", "23505", "55000", "55006", "3D000", "XX000"];
+        let may_pass = is_transient(&error) || error.code().is_some_and(|code| races.contains(&code.code()));
+        StepFailure { error: described(&error, "", None), may_pass }
+    }
+}
+
+impl From<UnitError> for StepFailure {
+    fn from(error: UnitError) -> StepFailure {
+        StepFailure::lasting(error)
+    }
+}
+
+impl From<StepFailure> for anyhow::Error {
+    fn from(failure: StepFailure) -> anyhow::Error {
+        failure.error
+    }
+}

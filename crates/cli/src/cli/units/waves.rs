@@ -1,0 +1,52 @@
+//! Works through many instances: one first, then a hundredth, then the rest. A failure lets no further one begin.
+
+use super::worker::{UnitGoal, UnitWorker};
+use crate::cli::output::say;
+use crate::cli::progress;
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+
+fn waves(count: usize, jobs: usize) -> impl Iterator<Item = Range<usize>> {
+    let [first, second] = [1, 1 + jobs.max(count / 100)].map(|end| end.min(count));
+    [0..first, first..second, second..count].into_iter()
+}
+
+pub async fn run(goals: &[UnitGoal], mut workers: Vec<UnitWorker<'_>>) -> anyhow::Result<()> {
+    let (done, failures) = (&Cell::new(0), &RefCell::new(Vec::new()));
+    for wave in waves(goals.len(), workers.len()) {
+        let waiting = &RefCell::new(goals[wave].iter());
+        let work = async |worker: &mut UnitWorker<'_>| {
+            let next = || waiting.borrow_mut().next().filter(|_| failures.borrow().is_empty());
+            while let Some(goal) = next() {
+                progress::show(&format!("{} left; {}", goals.len() - done.get(), goal.server()));
+                if let Err(error) = worker.reach(goal).await {
+                    return failures.borrow_mut().push(format!("{}: {error:#}", goal.server()));
+                }
+                done.set(done.get() + 1);
+                let news = format!("{} left; {} is up to date", goals.len() - done.get(), goal.server());
+                if !progress::show(&news) {
+                    say(&news);
+                }
+            }
+        };
+        futures::future::join_all(workers.iter_mut().map(|worker| work(worker))).await;
+    }
+    let mut failures = failures.take();
+    let Some(last) = failures.pop() else { return Ok(()) };
+    failures.iter().for_each(|failure| say(&format!("error: {failure}")));
+    say(&format!(
+        "stopped after {} of {} instances; the same command goes on from there",
+        done.get(),
+        goals.len()
+    ));
+    anyhow::bail!("{last}")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_instance_is_in_one_wave_and_the_first_is_alone() {
+        let sizes = |count| Vec::from_iter(super::waves(count, 4).map(|wave| wave.len()));
+        assert_eq!([0, 1, 3, 1_000].map(sizes), [[0, 0, 0], [1, 0, 0], [1, 2, 0], [1, 10, 989]]);
+    }
+}

@@ -1,0 +1,170 @@
+//! What the map knows of databases that sleep: why one must be awake, and whether its nodes have the memory.
+
+use crate::backups::RequestedJobKind;
+use crate::damage::SCRUB_REQUEST;
+use crate::facts::FactKey;
+use crate::promises::MEMORY_FACT;
+use crate::settings::{AWAKE_MEMORY, MEMORY, SCRUB_INTERVAL, SLEEP_AFTER};
+use crate::{Command, Database, DatabaseChange, Lsn, NodeId, PartitionMap, Phase, SettingOwner, parameters};
+use serde::{Deserialize, Serialize};
+
+/// Database facts that keep the last [`SleepOffer`].
+pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::new("sleep.signature");
+pub const SLEPT_END: FactKey<u64> = FactKey::new("sleep.end");
+pub const SLEPT_BYTES: FactKey<u64> = FactKey::new("sleep.bytes");
+/// When its wake began, until it is stable again.
+pub const WOKEN_AT: FactKey<u64> = FactKey::new("sleep.woken_ms");
+/// It stays awake until then, and afterwards sleeps as soon as it is idle, whatever `sleep_after` says.
+pub const SLEEP_DUE: FactKey<u64> = FactKey::new("sleep.due_ms");
+/// The last [routine wake](WakeCause::Routine), or the first sleep.
+pub const MAINTAINED_AT: FactKey<u64> = FactKey::new("sleep.maintained_ms");
+
+const WEEK_MS: u64 = 7 * 86_400_000;
+/// Autovacuum visits each database of an instance within a minute.
+pub const ROUTINE_MS: u64 = 90_000;
+/// A longer wake counts as an outage.
+const WAKE_LIMIT_MS: u64 = 10_000;
+/// What an awake replica counts for, unless its database has `memory`.
+const REPLICA_BYTES: u64 = 64 << 20;
+
+/// From a primary that is idle, and whose roles and commits are in the map and the archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SleepOffer {
+    /// The [`PartitionMap::server_signature`] that it has followed.
+    pub signature: u64,
+    /// Every acknowledged commit is before it.
+    pub end: Lsn,
+    pub size_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WakeCause {
+    /// A client, or `WAKE DATABASE`. After the other causes it sleeps again as soon as it can.
+    Use,
+    /// Work that an operator waits for.
+    Order,
+    Repair,
+    /// For vacuum, the scrub and the archive's retention.
+    Routine,
+}
+
+impl PartitionMap {
+    /// Changes with the server's roles and list of databases, which each of its databases follows.
+    pub fn server_signature(&self, database: &Database) -> u64 {
+        let listed = self.databases_of(database.server).filter(|other| other.phase != Phase::Creating);
+        let roles = self.tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
+        let parts = listed.map(|other| (other.id.to_string(), other.name.clone()));
+        let extensions = self.allowed_extensions(SettingOwner::Database(database)).join(",");
+        parameters::digest(&parts.chain([(roles.to_string(), extensions)]).collect())
+    }
+
+    /// Whether it is closed only because it sleeps, falls asleep or wakes.
+    pub fn is_dormant(&self, database: &Database, now_ms: u64) -> bool {
+        match database.phase {
+            Phase::Asleep => true,
+            Phase::Switching { .. } => database.is_falling_asleep(),
+            Phase::Waking | Phase::Electing { .. } | Phase::Promoting { .. } => self
+                .database_value(database.id, &WOKEN_AT)
+                .is_some_and(|at_ms| now_ms < at_ms + WAKE_LIMIT_MS),
+            _ => false,
+        }
+    }
+
+    /// Of a database that sleeps.
+    pub fn slept_bytes(&self, database: &Database) -> Option<u64> {
+        database.is_asleep().then(|| self.database_value(database.id, &SLEPT_BYTES)).flatten()
+    }
+
+    /// Work that takes its instances, in words. It both prevents sleep and ends it.
+    pub fn pending_work(&self, database: &Database, now_ms: u64) -> Option<(WakeCause, &'static str)> {
+        let request = self.database_value(database.id, &SCRUB_REQUEST);
+        let archive = self.backups.written(database.id);
+        let kinds = [RequestedJobKind::Base, RequestedJobKind::Proof];
+        let order = match () {
+            () if database.operation.is_some() => "an operation",
+            () if self.is_draining(database) => "a switch of regions",
+            () if self.damaged(database).next().is_some() => "a damaged replica",
+            () if request.is_some_and(|request| {
+                self.scrub_record(database).is_none_or(|last| last.request < request)
+            }) =>
+            {
+                "a scrub"
+            }
+            () if archive.is_some_and(|record| kinds.iter().any(|kind| record.is_asked_for(*kind))) => {
+                "a backup or its proof"
+            }
+            () => {
+                return self
+                    .lacks_backup(database, now_ms)
+                    .then_some((WakeCause::Repair, "its archive, which is not up to date"));
+            }
+        };
+        Some((WakeCause::Order, order))
+    }
+
+    fn lacks_backup(&self, database: &Database, now_ms: u64) -> bool {
+        let policy = self.archive_policy(database);
+        let Some(record) = self.backups.written(database.id) else { return policy.address.is_some() };
+        let base = record.contents_of(database).and_then(|contents| contents.base);
+        let is_fresh = base.is_some_and(|base| now_ms < base.finished_ms + policy.base_every_ms());
+        // Only a standby takes base backups.
+        !record.place.suits(&policy) || (record.is_failing || !is_fresh) && !database.current.is_single()
+    }
+
+    pub(crate) fn routine_period_ms(&self, database: &Database) -> u64 {
+        self.limit_setting(database, &SCRUB_INTERVAL).map_or(WEEK_MS, |seconds| WEEK_MS.min(seconds * 1_000))
+    }
+
+    pub fn is_routine_due(&self, database: &Database, now_ms: u64) -> bool {
+        self.database_value(database.id, &MAINTAINED_AT)
+            .is_some_and(|at_ms| now_ms >= at_ms + self.routine_period_ms(database))
+    }
+
+    /// Whether a routine wake has just begun.
+    pub fn is_in_routine(&self, database: &Database) -> bool {
+        let began_ms = self.database_value(database.id, &MAINTAINED_AT);
+        began_ms.is_some_and(|at_ms| self.database_value(database.id, &SLEEP_DUE) == Some(at_ms + ROUTINE_MS))
+    }
+
+    /// What each of its replicas counts for while awake. Databases that never sleep do not count.
+    pub fn awake_bytes(&self, database: &Database) -> u64 {
+        self.limit_setting(database, &SLEEP_AFTER)
+            .map_or(0, |_| self.limit_setting(database, &MEMORY).unwrap_or(REPLICA_BYTES))
+    }
+
+    /// The memory that counts as used on a node, and its limit.
+    pub fn awake_memory(&self, node: NodeId) -> (u64, u64) {
+        let is_awake = |database: &&Database| {
+            !matches!(database.phase, Phase::Asleep | Phase::Following | Phase::Dropping)
+        };
+        let used = self.databases.on_node(node).filter(is_awake).map(|database| self.awake_bytes(database));
+        let set = self.setting(SettingOwner::Cluster, &AWAKE_MEMORY).text.parse().unwrap_or(u64::MAX);
+        (
+            used.fold(0, u64::saturating_add),
+            self.node_value(node, &MEMORY_FACT).map_or(set, |bytes| set.min(bytes / 2)),
+        )
+    }
+
+    /// A node that has no memory for this database now. There is always room for one.
+    pub fn node_without_room(&self, database: &Database) -> Option<NodeId> {
+        let bytes = Some(self.awake_bytes(database)).filter(|bytes| *bytes > 0)?;
+        database.copies().filter_map(|replica| database.node_of(replica)).find(|node| {
+            let (used, limit) = self.awake_memory(*node);
+            used > 0 && used.saturating_add(bytes) > limit
+        })
+    }
+
+    /// `None` unless it sleeps, and has room to wake.
+    pub fn wake(&self, database: &Database, cause: WakeCause, now_ms: u64) -> Option<Command> {
+        (database.is_asleep() && self.node_without_room(database).is_none()).then_some(Command::Reconfigure {
+            database: database.id,
+            version: database.version,
+            change: DatabaseChange::Wake { cause, now_ms },
+        })
+    }
+}
+
+/// The memory to free on a node, so that the next wakes find room at once.
+pub fn excess_bytes((used, limit): (u64, u64), largest_replica: u64) -> u64 {
+    used.saturating_add((limit / 10).max(largest_replica).max(REPLICA_BYTES)).saturating_sub(limit)
+}

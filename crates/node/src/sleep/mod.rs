@@ -1,0 +1,132 @@
+//! Prepares this node's idle primaries for sleep, and offers them to the coordinator.
+//!
+//! While a database sleeps, the map checks its passwords and the archive is its only other source. So both get all that it
+//! has first.
+
+mod idle;
+
+use idle::{IdleBook, IdleSpell};
+use quorate_backup::Backups;
+use quorate_clock::unix_ms;
+use quorate_model::sleep::SleepOffer;
+use quorate_model::{DatabaseId, Feature, GateReport, Lsn, Phase};
+use quorate_partition_map::MapHandle;
+use quorate_proxy::{Gate, Gates, SessionControl};
+use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
+use quorate_transport::Peers;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+const TICK: Duration = Duration::from_millis(250);
+const AT_ONCE: usize = 8;
+/// After an obstacle. It doubles.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(16);
+
+pub struct Sleeper {
+    pub map: MapHandle,
+    pub peers: Arc<Peers>,
+    pub agent: Agent,
+    pub gates: Arc<Gates>,
+    pub sessions: SessionControl,
+    pub backups: Backups,
+    pub geo: quorate_geo::Geo,
+}
+
+/// The attempts to prepare one database.
+struct SleepAttempts {
+    spell: IdleSpell,
+    pause: Duration,
+    /// `None` while one runs.
+    next: Option<Instant>,
+}
+
+impl Sleeper {
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        let (this, began, mut book) = (Arc::new(self), Instant::now(), IdleBook::default());
+        let (mut attempts, mut running) = (BTreeMap::<DatabaseId, SleepAttempts>::new(), JoinSet::new());
+        loop {
+            tokio::select! {
+                () = sleep(TICK) => {}
+                Some(Ok((id, spell, readiness))) = running.join_next() => {
+                    if let Some(of) = attempts.get_mut(&id).filter(|of| of.spell == spell) {
+                        this.agent.set_sleep_readiness(id, readiness);
+                        (of.next, of.pause) = (Some(Instant::now() + of.pause), LONGEST_PAUSE.min(2 * of.pause));
+                    }
+                }
+            }
+            let (map, now_ms) = (this.map.last_known(), began.elapsed().as_millis() as u64);
+            let idle = |gate: Arc<Gate>| {
+                let GateReport::Open(epoch) = gate.report() else { return None };
+                Some((gate.database(), epoch.term(), gate.uses()?))
+            };
+            book.observe(this.gates.all().into_iter().filter_map(idle), now_ms);
+            let due =
+                if map.supports(Feature::Sleep) { book.due(&map, now_ms, unix_ms()) } else { Vec::new() };
+            attempts.retain(|id, of| {
+                let is_current = due.contains(id) && book.0.get(id) == Some(&of.spell);
+                if !is_current {
+                    this.agent.set_sleep_readiness(*id, SleepReadiness::NotDue);
+                }
+                is_current
+            });
+            for (id, spell) in due.into_iter().filter_map(|id| Some((id, *book.0.get(&id)?))) {
+                let of = attempts.entry(id).or_insert(SleepAttempts {
+                    spell,
+                    pause: FIRST_PAUSE,
+                    next: Some(Instant::now()),
+                });
+                let is_stable =
+                    map.databases.get(&id).is_some_and(|database| database.phase == Phase::Stable);
+                if is_stable
+                    && running.len() < AT_ONCE
+                    && of.next.take_if(|at| *at <= Instant::now()).is_some()
+                {
+                    let (this, IdleSpell { term, uses, .. }) = (this.clone(), spell);
+                    running.spawn(async move {
+                        let ready = |offer| SleepReadiness::Ready { term, uses, offer };
+                        (id, spell, this.prepare(id).await.map_or_else(SleepReadiness::KeptAwake, ready))
+                    });
+                }
+            }
+        }
+    }
+
+    /// The error is what keeps the database awake.
+    async fn prepare(&self, id: DatabaseId) -> Result<SleepOffer, String> {
+        let (map, moved) = (self.map.last_known(), || "a change of its primary".to_owned());
+        let database = map.databases.get(&id).ok_or_else(moved)?;
+        let (gate, instance) =
+            self.gates.find(id).zip(self.agent.instance(database.current.primary)).ok_or_else(moved)?;
+        let work = map.pending_work(database, unix_ms()).map(|(_, work)| work.to_owned());
+        if let Some(work) = work.or_else(|| self.backups.job_of(id)) {
+            return Err(work);
+        }
+        if let Some(work) = instance.running_work().await.map_err(|error| error.to_string())? {
+            return Err(work);
+        }
+        if gate.sessions() > 0 {
+            let (movable, pinned) = self.sessions.movable(id).await;
+            let unknown = (movable < gate.sessions())
+                .then(|| "a session of the other region, or of a silent node".to_owned());
+            pinned.map(|state| format!("a session with {state}")).or(unknown).map_or(Ok(()), Err)?;
+        }
+        let signature = map.server_signature(database);
+        quorate_tenancy::follow_server(&self.peers, id).await.map_err(|why| format!("its roles: {why}"))?;
+        let end = match database.current.is_single() {
+            true => Lsn(0),
+            false => self.agent.quorum_end(id, database.epoch.term()).ok_or_else(moved)?,
+        };
+        if map.backups.written(id).is_some() && !database.current.is_single() {
+            self.backups.flush(id).await.map_err(|why| format!("its archive: {why}"))?;
+        }
+        if self.geo.is_catching_up(id, end) {
+            return Err("its copies in the other region, which are catching up".to_owned());
+        }
+        Ok(SleepOffer { signature, end, size_bytes: instance.size_bytes() })
+    }
+}

@@ -1,0 +1,2 @@
+INSERT INTO shop VALUES (:'company');
+INSERT INTO products (name, cents) VALUES ('Gift card', 2500);

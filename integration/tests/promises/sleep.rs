@@ -1,0 +1,262 @@
+//! Promise: an idle database with `sleep_after` has no process. Its clients see a delay only, and it stays protected.
+
+use anyhow::{Context, ensure};
+use quorate_integration::backups::{self, as_of};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::driver::http_get;
+use quorate_integration::ledger::LedgerPlan;
+
+use quorate_integration::admin::DatabaseView;
+use quorate_integration::regions::RegionSide::{East, West};
+use quorate_integration::regions::{RegionPair, with_regions};
+use quorate_integration::sql::expect_sqlstate;
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, process, size, wait,
+    with_cluster,
+};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use std::time::{Duration, SystemTime};
+
+const SOON: &str = "ALTER DATABASE demo.app SET sleep_after = '1s'";
+
+fn three_nodes() -> ClusterOptions {
+    ClusterOptions { nodes: 3, ..ClusterOptions::default() }
+}
+
+/// Until the map says so, and no replica has a process.
+async fn asleep(admin: &AdminClient, database: &str) -> anyhow::Result<DatabaseView> {
+    wait::until(&format!("{database} sleeps"), HEAL_LIMIT, async || {
+        let view = admin.database(database).await?;
+        let runs =
+            view.replicas.iter().any(|replica| !process::of_instance(&replica.data_directory).is_empty());
+        Ok(if view.row.phase == "asleep" && !runs {
+            Ok(view)
+        } else {
+            Err((view, admin.rows("SHOW DATABASES").await?))
+        })
+    })
+    .await
+}
+
+async fn expect_value(port: &Endpoint, sql: &str, expected: &str) -> anyhow::Result<()> {
+    let found = port.session().await?.value(sql).await?;
+    ensure!(found.as_deref() == Some(expected), "{sql}: {found:?}");
+    Ok(())
+}
+
+async fn monitor(cluster: &Cluster, admin: &AdminClient) -> anyhow::Result<()> {
+    for subject in
+        ["DATABASES", "REPLICAS", "NODES", "SESSIONS", "SERVERS", "BACKUPS", "AVAILABILITY", "UNITS"]
+    {
+        admin.rows(&format!("SHOW {subject}")).await?;
+    }
+    admin.rows("CHECK CLUSTER").await?;
+    let status = admin.rows("SHOW STATUS").await?;
+    ensure!(status.len() == 1 && status[0].text("severity")? == "ok", "{status:?}");
+    let mut pages = String::new();
+    for node in cluster.nodes() {
+        pages += &http_get(node.http, "/metrics").await?.1;
+        for stranger in
+            [node.app().with_password("wrong"), Endpoint::new(node.client, "nobody@demo", "x", "app")]
+        {
+            expect_sqlstate(stranger.connect().await, "28P01", "a wrong login")?;
+        }
+    }
+    ensure!(pages.contains("quorate_database_asleep{server=\"demo\",database=\"app\"} 1"), "{pages}");
+    Ok(())
+}
+
+#[test]
+fn it_has_no_process_and_its_clients_stay() {
+    with_cluster(three_nodes(), async |cluster| {
+        let (admin, ports) =
+            (cluster.admin().await?, Vec::from_iter(cluster.nodes().iter().map(|node| node.app())));
+        let (idle, listener, pinned) =
+            (ports[0].session().await?, ports[1].session().await?, ports[2].session().await?);
+        idle.run("CREATE UNLOGGED TABLE kept AS SELECT 1 AS n; SET work_mem = '7MB'").await?;
+        let prepared =
+            idle.client.prepare("SELECT current_setting('work_mem') || count(*) FROM kept").await?;
+        listener.run("LISTEN news").await?;
+        pinned.run("CREATE TEMP TABLE mine (n int)").await?;
+        admin.rows(SOON).await?;
+        admin.until_row("SHOW DATABASES", &[("kept_awake_by", "a session with")], HEAL_LIMIT).await?;
+        pinned.run("DROP TABLE mine").await?;
+        drop(pinned);
+
+        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        monitor(cluster, &admin).await?;
+        ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
+
+        ensure!(idle.client.query_one(&prepared, &[]).await?.get::<_, &str>(0) == "7MB1");
+        idle.run("NOTIFY news, 'awake'").await?;
+        wait::until_true("the notification", HEAL_LIMIT, || {
+            listener.payloads().contains(&"awake".to_owned())
+        })
+        .await?;
+        for port in &ports {
+            asleep(&admin, DEMO_DATABASE).await?;
+            expect_value(port, "SELECT count(*) FROM kept", "1").await?;
+        }
+        ensure!(admin.database(DEMO_DATABASE).await?.row.primary == slept.row.primary);
+
+        // A password changes in another database of the server, which does not wait for the one that sleeps.
+        idle.run("CREATE ROLE web LOGIN PASSWORD 'old'; GRANT CONNECT ON DATABASE app TO web").await?;
+        idle.run("CREATE DATABASE other").await?;
+        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        ports[0].with_database("other").session().await?.run("ALTER ROLE web PASSWORD 'new'").await?;
+        let web = Endpoint::new(ports[1].port, "web@demo", "old", "app");
+        expect_sqlstate(web.connect().await, "28P01", "the former password")?;
+        ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
+        expect_value(&web.with_password("new"), "SELECT current_user", "web").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn lost_copies_are_rebuilt_while_nobody_uses_it() {
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        cluster.nodes()[0].app().session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
+        cluster.admin().await?.rows(SOON).await?;
+        let first = asleep(&cluster.admin().await?, DEMO_DATABASE).await?;
+        let lost = first.row.primary.clone().context("a primary")?;
+        nemesis::kill_node(cluster, &lost)?;
+        let admin = AdminClient::open(&cluster.others(&lost)).await?;
+        let without = async |gone: &str| {
+            wait::until("three copies that sleep", 2 * HEAL_LIMIT, async || {
+                let view = asleep(&admin, DEMO_DATABASE).await?;
+                let is_whole = view.replicas.len() == 3
+                    && view.replicas.iter().all(|replica| replica.node != gone && replica.replica != gone);
+                Ok(if is_whole { Ok(view) } else { Err(view) })
+            })
+            .await
+        };
+        let second = without(&lost).await?;
+        nemesis::empty(&second.replicas[0].data_directory)?;
+        without(&second.replicas[0].replica).await?;
+        expect_value(&cluster.others(&lost)[0].app(), "SELECT count(*) FROM kept", "1").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn it_is_restored_scrubbed_and_moved() {
+    with_cluster(ClusterOptions { archive: true, ..ClusterOptions::default() }, async |cluster| {
+        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+        admin.rows(SOON).await?;
+        port.session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
+        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        let within = SystemTime::now();
+        backups::restore(&admin, &format!("demo.app TO demo.early {}", as_of(within))).await?;
+        backups::restore(&admin, "demo.app TO demo.latest").await?;
+        port.session().await?.run("INSERT INTO kept VALUES (2)").await?;
+        backups::restore(&admin, &format!("demo.app TO demo.late {}", as_of(within))).await?;
+        for copy in ["early", "latest", "late"] {
+            expect_value(&port.with_database(copy), "SELECT count(*) FROM kept", "1").await?;
+        }
+        let free = cluster
+            .nodes()
+            .iter()
+            .find(|node| slept.replicas.iter().all(|replica| replica.node != node.name));
+        let order = format!(
+            "MOVE REPLICA demo.app FROM {} TO {}",
+            slept.replicas[1].node,
+            free.context("a free node")?.name
+        );
+        for order in ["BACKUP DATABASE demo.app", "CHECK DATABASE demo.app", &order] {
+            asleep(&admin, DEMO_DATABASE).await?;
+            let rows = admin.rows_within(order, HEAL_LIMIT).await?;
+            if let Some(operation) = rows.first().and_then(|row| row.text("operation").ok()) {
+                admin.wait_operation(&operation, HEAL_LIMIT).await?;
+            }
+        }
+        asleep(&admin, DEMO_DATABASE).await?;
+        admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
+        admin.run_operation("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
+        expect_value(&port, "SELECT count(*) FROM kept", "2").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn memory_bounds_how_many_are_awake() {
+    with_cluster(three_nodes(), async |cluster| {
+        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+        let names = ["app", "b", "c", "d", "e"];
+        for name in &names[1..] {
+            admin.run_operation(&format!("CREATE DATABASE demo.{name}"), HEAL_LIMIT).await?;
+        }
+        admin.rows("ALTER CLUSTER SET (awake_memory = '192MB', sleep_after = '1h')").await?;
+        let awake =
+            async || anyhow::Ok(admin.databases().await?.iter().filter(|row| row.phase != "asleep").count());
+        wait::until("room", HEAL_LIMIT, async || {
+            awake().await.map(|count| if count < 3 { Ok(()) } else { Err(count) })
+        })
+        .await?;
+        for name in names.iter().cycle().take(15) {
+            expect_value(&port.with_database(name), "SELECT current_database()", name).await?;
+            ensure!(awake().await? <= 3);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
+    let seed = size::seed();
+    eprintln!("QUORATE_SEED={seed}");
+    with_cluster(
+        ClusterOptions { limit: Some(Duration::from_secs(600)), ..three_nodes() },
+        async |cluster| {
+            let (mut random, ports) =
+                (StdRng::seed_from_u64(seed), Vec::from_iter(cluster.nodes().iter().map(|node| node.app())));
+            cluster.admin().await?.rows(SOON).await?;
+            // About as long as it takes to fall asleep.
+            let plan = LedgerPlan::over(&ports, 1).without_readers().paced(Duration::from_millis(1_500));
+            let (ledger, mut sleeps) = (Ledger::begin(plan).await?, 0);
+            for round in 0..10 {
+                let admin = cluster.admin().await?;
+                admin
+                    .until_row(
+                        "SHOW DATABASES",
+                        &[("phase", ["asleep", "switching", "waking"][round % 3])],
+                        HEAL_LIMIT,
+                    )
+                    .await?;
+                sleeps += 1;
+                let victim = cluster.nodes()[random.random_range(0..3)].name.clone();
+                nemesis::kill_node(cluster, &victim)?;
+                tokio::time::sleep(Duration::from_millis(random.random_range(0..3_000))).await;
+                cluster.start_node(&victim).await?;
+                ledger.progress(2, HEAL_LIMIT).await?;
+            }
+            let verdict = ledger.end(&ports[0]).await?;
+            eprintln!("{sleeps} kills: {verdict}");
+            verdict.verify()
+        },
+    );
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn its_copies_in_the_other_region_have_every_commit() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        let admin = regions.admin(East).await?;
+        admin.rows(SOON).await?;
+        regions.app(East).session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
+        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        // Longer than a link may be silent.
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        for side in [East, West] {
+            let status = regions.admin(side).await?.rows("SHOW STATUS").await?;
+            ensure!(status.len() == 1, "{status:?}");
+        }
+        ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
+        regions.app(West).session().await?.run("INSERT INTO kept VALUES (2)").await?;
+        asleep(&admin, DEMO_DATABASE).await?;
+        regions.admin(West).await?.rows_within("SWITCHOVER REGION TO west", HEAL_LIMIT).await?;
+        expect_value(&regions.app(West), "SELECT count(*) FROM kept", "2").await
+    });
+}

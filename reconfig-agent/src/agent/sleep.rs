@@ -1,0 +1,182 @@
+//! A node's part in sleep. A replica that sleeps has no reconciler, no report and no gate.
+
+use super::Agent;
+use super::fencing::may_wake_as_primary;
+use super::host::HostError;
+use super::reconciler::ReconcileResult;
+use super::replica::LocalReplica;
+use crate::decide::order::STILL_OPEN;
+use crate::decide::{OrderError, OrderReply};
+use parking_lot::Mutex;
+use quorate_clock::unix_ms;
+use quorate_model::sleep::{SleepOffer, WakeCause};
+use quorate_model::{Command, Database, DatabaseId, Epoch, PartitionMap, ReplicaId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+/// Idle sessions need a moment to leave.
+const DRAIN: Duration = Duration::from_secs(1);
+/// For this node's map to catch up with an order.
+const MAP_WAIT: Duration = Duration::from_secs(2);
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const ASLEEP: &str = "its database sleeps";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SleepReadiness {
+    #[default]
+    NotDue,
+    KeptAwake(String),
+    /// In this term, for as long as the gate has these [uses](super::GateControl::uses).
+    Ready {
+        term: Epoch,
+        uses: u64,
+        offer: SleepOffer,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Sleepers {
+    wanted: Mutex<BTreeMap<DatabaseId, WakeCause>>,
+    is_wanted: Notify,
+    faults: Mutex<Vec<(DatabaseId, ReplicaId, &'static str)>>,
+}
+
+impl Agent {
+    /// For a database whose primary is here.
+    pub fn set_sleep_readiness(&self, database: DatabaseId, readiness: SleepReadiness) {
+        if let Some(replica) = self.replica_of(database) {
+            replica.state().sleep = readiness;
+            self.0.changed.notify_one();
+        }
+    }
+
+    pub(super) fn standing_offer(&self, replica: &LocalReplica) -> Option<SleepOffer> {
+        let (readiness, leading) = {
+            let state = replica.state();
+            (state.sleep.clone(), state.leading)
+        };
+        let SleepReadiness::Ready { term, uses, offer } = readiness else { return None };
+        (leading == Some(term) && self.gates().uses(replica.database) == Some(uses)).then_some(offer)
+    }
+
+    /// Does nothing unless the database sleeps. The caller repeats it for as long as that is so.
+    pub fn request_wake(&self, database: DatabaseId, cause: WakeCause) {
+        let mut wanted = self.0.sleepers.wanted.lock();
+        if wanted.get(&database) != Some(&WakeCause::Use) {
+            wanted.insert(database, cause);
+        }
+        self.0.sleepers.is_wanted.notify_one();
+    }
+
+    /// Thousands of clients that wait cost one entry at a time.
+    pub(super) async fn propose_wakes(self) {
+        loop {
+            self.0.sleepers.is_wanted.notified().await;
+            let (map, wanted) = (self.map(), std::mem::take(&mut *self.0.sleepers.wanted.lock()));
+            let wake = |(id, cause)| map.wake(map.databases.get(&id)?, cause, unix_ms());
+            let commands = Vec::from_iter(wanted.into_iter().filter_map(wake));
+            if !commands.is_empty() && self.0.map.propose(Command::Batch(commands)).await.is_err() {
+                sleep(REFUSED_PAUSE).await;
+            }
+        }
+    }
+
+    /// Looks at the files of the replicas that sleep, so that a lost or restored disk is found before it is needed.
+    pub(super) async fn check_sleepers(self) {
+        loop {
+            let (map, mut faults) = (self.map(), Vec::new());
+            for database in map.databases.on_node(self.0.node).filter(|database| database.is_asleep()) {
+                for replica in database.replicas_on(self.0.node) {
+                    faults.extend(
+                        self.0.host.fault_on_disk(replica).map(|fault| (database.id, replica, fault)),
+                    );
+                }
+                tokio::task::yield_now().await;
+            }
+            *self.0.sleepers.faults.lock() = faults;
+            drop(map);
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn faults_of_sleepers(&self) -> Vec<(DatabaseId, ReplicaId, String)> {
+        let (map, mut faults) = (self.map(), self.0.sleepers.faults.lock());
+        faults.retain(|(id, ..)| map.databases.get(id).is_some_and(Database::is_asleep));
+        faults.iter().map(|(database, replica, fault)| (*database, *replica, (*fault).to_owned())).collect()
+    }
+
+    /// The order to the primary. Its standbys run until the map has the result, and so receive its last checkpoint.
+    pub(super) async fn sleep(
+        &self,
+        replica: &Arc<LocalReplica>,
+        epoch: Epoch,
+    ) -> Result<OrderReply, OrderError> {
+        let failed = |why: &str| OrderError::Instance(why.to_owned());
+        // With an older map, the reconciler would start the instance again at once.
+        let is_current = |map: &Arc<PartitionMap>| {
+            map.databases.get(&replica.database).is_some_and(Database::is_falling_asleep)
+        };
+        let mut watch = self.0.watch.clone();
+        if !timeout(MAP_WAIT, watch.wait_for(is_current)).await.is_ok_and(|found| found.is_ok()) {
+            return Err(failed("this node's map is behind"));
+        }
+        replica.state().check_leading(replica.id, epoch)?;
+        let offer = self.standing_offer(replica).ok_or_else(|| failed("it is in use again"))?;
+        if self.gates().park(replica.database, DRAIN, false).await.1 > 0 {
+            return Err(failed(STILL_OPEN));
+        }
+        let _changing = replica.changing.lock().await;
+        {
+            let mut state = replica.state();
+            state.check_leading(replica.id, epoch)?;
+            (state.retired, state.led_until) = (true, Some(Instant::now()));
+        }
+        let stopped = replica.instance.sleep(Some(epoch.term())).await;
+        replica.state().stopped(ASLEEP);
+        stopped.map(|()| OrderReply::Asleep(offer)).map_err(|error| failed(&error.to_string()))
+    }
+
+    /// The reconciler's last step.
+    pub(super) async fn rest(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
+        let _changing = replica.changing.lock().await;
+        {
+            let mut state = replica.state();
+            if !state.is_at_rest(database) {
+                return Ok(ReconcileResult::Continue);
+            }
+            // No order can begin to write a promise that the next reconciler would miss.
+            state.is_gone = true;
+        }
+        self.end_service(replica, ASLEEP).await;
+        replica.state().stopped(ASLEEP);
+        if let Err(error) = replica.instance.sleep(None).await {
+            tracing::warn!(replica = %replica.id, %error, "the instance did not stop");
+        }
+        Ok(ReconcileResult::Gone)
+    }
+
+    /// False if the instance is to start as a standby. The caller holds `changing`.
+    pub(super) async fn wake_as_primary(
+        &self,
+        replica: &LocalReplica,
+        database: &Database,
+    ) -> Result<bool, HostError> {
+        let slept_in = replica.instance.slept_in().filter(|_| !replica.instance.may_be_restored());
+        if !slept_in.is_some_and(|term| may_wake_as_primary(replica.id, database, term)) {
+            return Ok(false);
+        }
+        self.0.upstreams.cut_all(replica.database).await;
+        replica.instance.wake_primary().await?;
+        replica.state().woke_as_primary(database);
+        self.0.changed.notify_one();
+        Ok(true)
+    }
+}
