@@ -143,7 +143,7 @@ pub enum ProxyResponse {
     BudgetFull(u64),
     /// The answer to a question is no. Since 0.9, like those below.
     No,
-    /// So many sessions have a backend, and a state that can be restored. `pinned` is what one of the others has.
+    /// So many backends are idle in a pool, or have a session whose state can be restored. `pinned` is what one of the others has.
     Movable {
         count: u32,
         pinned: Option<String>,

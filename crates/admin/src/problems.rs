@@ -175,7 +175,7 @@ impl ClusterSurvey<'_> {
     }
 
     fn works(&self, database: &Database, replica: ReplicaId) -> bool {
-        if self.map.is_dormant(database, self.now_ms) {
+        if self.is_dormant(database) {
             let has_failed =
                 self.reports.get(&replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)));
             return !has_failed
@@ -206,7 +206,7 @@ impl ClusterSurvey<'_> {
                 format!("an answer of region {}; see SHOW GEO", geo.region),
             ));
         }
-        if self.map.is_dormant(database, self.now_ms) {
+        if self.is_dormant(database) {
             return damage.or_else(|| self.of_sleeper(database));
         }
         if matches!(
@@ -265,10 +265,21 @@ impl ClusterSurvey<'_> {
         notes.map(|note| complaint(Severity::Note, "open", note))
     }
 
+    fn is_dormant(&self, database: &Database) -> bool {
+        database.is_asleep() || self.map.is_dormant(database, self.now_ms)
+    }
+
     fn of_sleeper(&self, database: &Database) -> Option<Complaint> {
         let working = self.working_copies(database);
         if !self.has_majority {
             return Some(complaint(Severity::Critical, "asleep", "a majority of nodes, for a wake"));
+        }
+        if !self.map.is_dormant(database, self.now_ms) {
+            return Some(complaint(
+                Severity::Critical,
+                "asleep",
+                "memory for a wake; add nodes, or raise awake_memory",
+            ));
         }
         if working < database.copies as usize {
             let severity =

@@ -37,6 +37,8 @@ pub struct RegionLink {
     pub addresses: NodeAddresses,
     pub node: NodeId,
     own_ip: IpAddr,
+    /// A time at which this node's map had every change.
+    pub(crate) map_current_ms: tokio::sync::Mutex<u64>,
     key: Mutex<Option<(RegionSecret, Arc<RegionKey>)>>,
     /// By the other region's key.
     pools: Mutex<BTreeMap<Fingerprint, ConnectionPool>>,
@@ -83,7 +85,15 @@ pub type RegionReply = (RegionResponse, Bytes);
 
 impl RegionLink {
     pub fn new(map: MapHandle, addresses: NodeAddresses, (node, own_ip): (NodeId, IpAddr)) -> RegionLink {
-        RegionLink { map, addresses, node, own_ip, key: Mutex::default(), pools: Mutex::default() }
+        RegionLink {
+            map,
+            addresses,
+            node,
+            own_ip,
+            map_current_ms: Default::default(),
+            key: Mutex::default(),
+            pools: Mutex::default(),
+        }
     }
 
     pub fn known(&self) -> Arc<PartitionMap> {

@@ -77,6 +77,7 @@ pub async fn switch_problems(node: &GeoNode, server: ServerId) -> Result<Vec<Str
             .primaries
             .get(&database.id)
             .and_then(|primary| primary.end)
+            .or(map.slept_end(database))
             .filter(|_| !database.is_read_only())
         {
             Some(end) => drop(ends.insert(map.geo_id(database), end)),

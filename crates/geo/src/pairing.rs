@@ -59,6 +59,18 @@ impl RegionLink {
         matches!(tokio::time::timeout(BARRIER_LIMIT, self.map.read_barrier()).await, Ok(Ok(())))
     }
 
+    /// A recent time of which this node's map has every change. Thousands of callers share one barrier.
+    pub(crate) async fn map_current_at(&self) -> Option<u64> {
+        const RECENT_MS: u64 = 250;
+        let asked_ms = quorate_clock::unix_ms();
+        let mut current_ms = tokio::time::timeout(BARRIER_LIMIT, self.map_current_ms.lock()).await.ok()?;
+        let now_ms = quorate_clock::unix_ms();
+        if !(asked_ms - RECENT_MS..=now_ms).contains(&*current_ms) {
+            *current_ms = self.catches_up().await.then_some(now_ms)?;
+        }
+        Some(*current_ms)
+    }
+
     async fn begin(&self, name: &str, invitation: Option<Invitation>) -> Result<Arc<RegionKey>, SqlError> {
         // A cluster gets its id in its first moments.
         let mut watch = self.map.watch();

@@ -138,6 +138,16 @@ fn here(node: &GeoNode, map: &PartitionMap, server: Option<ServerId>) -> NodePro
         BTreeMap::from_iter(node.parts.agent.reports().into_iter().map(|report| (report.replica, report)));
     let mut progress = NodeProgress::default();
     for database in meant(map, map.databases.on_node(node.link.node), server) {
+        if let Some(end) = map
+            .slept_end(database)
+            .filter(|_| database.node_of(database.current.primary) == Some(node.link.node))
+        {
+            progress.primaries.insert(
+                database.id,
+                of_sent(node, database, Some(end), end, map.slept_bytes(database).unwrap_or(0)),
+            );
+            continue;
+        }
         for report in database.replicas_on(node.link.node).filter_map(|replica| reports.get(&replica)) {
             if database.is_following() {
                 progress.copies.insert(report.replica, of_copy(node, database, report));
@@ -165,14 +175,31 @@ fn of_copy(node: &GeoNode, database: &Database, report: &ReplicaReport) -> Follo
 }
 
 fn of_primary(node: &GeoNode, database: &Database, report: &ReplicaReport) -> PrimaryProgress {
+    let end = node.parts.agent.quorum_end(database.id, database.epoch.term());
+    of_sent(
+        node,
+        database,
+        end.filter(|_| report.gate.is_open()),
+        end.unwrap_or(report.flush_lsn),
+        report.size_bytes,
+    )
+}
+
+fn of_sent(
+    node: &GeoNode,
+    database: &Database,
+    end: Option<Lsn>,
+    flushed: Lsn,
+    size_bytes: u64,
+) -> PrimaryProgress {
     let sent = node.sent.lock().get(&database.id).cloned().unwrap_or_default();
-    let (copies, end) = (sent.copies.lock(), node.parts.agent.quorum_end(database.id, database.epoch.term()));
+    let copies = sent.copies.lock();
     PrimaryProgress {
-        end: end.filter(|_| report.gate.is_open()),
-        size_bytes: report.size_bytes,
+        end,
+        size_bytes,
         copies: copies.count(monotonic_ms()),
         held: copies.held(),
-        lag: copies.lag(end.unwrap_or(report.flush_lsn), unix_ms()),
+        lag: copies.lag(flushed, unix_ms()),
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_archive::log::local::LocalLog;
 use quorate_archive::names::segment_end;
 use quorate_archive::store::ListedFile;
 use quorate_clock::unix_ms;
-use quorate_model::sleep::{SLEPT_END, WakeCause};
+use quorate_model::sleep::WakeCause;
 use quorate_model::usage::UsageCounter;
 use quorate_model::{Database, DatabaseId, Lsn, PartitionMap, Phase, Timeline};
 use quorate_reconfig_agent::instance::Instance;
@@ -87,7 +87,7 @@ async fn sample(
 
 /// The map answers a copy that has every commit. One that lacks some wakes the database.
 async fn while_asleep(node: &GeoNode, database: &Database, request: &WalRequest) -> Answered {
-    let end = Lsn(node.map().database_value(database.id, &SLEPT_END).ok_or_else(|| later(MOVED))?);
+    let end = node.map().slept_end(database).ok_or_else(|| later(MOVED))?;
     let present = database.lineage.last().map(|entry| entry.timeline);
     if request.from < end || Some(request.timeline) != present {
         node.parts.agent.request_wake(database.id, WakeCause::Repair);
@@ -99,10 +99,8 @@ async fn while_asleep(node: &GeoNode, database: &Database, request: &WalRequest)
     let mut watch = node.link.map.watch();
     let _ = tokio::time::timeout(IDLE_ANSWER, watch.wait_for(|map| !sleeps_on(map))).await.is_ok();
     // This node's map may not show a wake yet.
-    let whole_until_ms = unix_ms();
-    if !node.link.catches_up().await || !sleeps_on(&node.map()) {
-        return Err(later(MOVED));
-    }
+    let whole_until_ms =
+        node.link.map_current_at().await.filter(|_| sleeps_on(&node.map())).ok_or_else(|| later(MOVED))?;
     let roles = node.map().tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
     let (timeline, sample) = (request.timeline, Some(HeldWal { flushed: end, whole_until_ms }));
     let answer = WalAnswer {

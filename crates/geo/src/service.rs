@@ -25,6 +25,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::timeout;
 
+const SLEEPER_FORWARD_LIMIT: Duration = Duration::from_secs(2);
 /// For a caller that takes no bytes.
 const WRITE_LIMIT: Duration = Duration::from_secs(600);
 
@@ -196,10 +197,25 @@ impl RegionService {
             RegionRequest::Database { id, call } => {
                 let (map, id) = self.owned(node, &region, &id).await?;
                 let database = &map.databases[&id];
-                let primary = database
-                    .node_of(database.current.primary)
-                    .filter(|primary| *primary != self.link.node && !database.is_asleep());
+                let primary =
+                    database.node_of(database.current.primary).filter(|primary| *primary != self.link.node);
                 match (call, primary.filter(|_| matches!(caller, RegionCaller::Key(_)))) {
+                    // The primary's node keeps count of the copies, but any node can answer.
+                    (call @ (DatabaseCall::Wal(_) | DatabaseCall::Archive), Some(primary))
+                        if database.is_asleep() =>
+                    {
+                        match tokio::time::timeout(
+                            SLEEPER_FORWARD_LIMIT,
+                            forward(node, (primary, id), region, &message),
+                        )
+                        .await
+                        {
+                            Ok(Ok(answer)) => Ok(Some(answer)),
+                            _ => {
+                                Ok(Some(message_of(about_database(node, &map, database, call, &bytes).await)))
+                            }
+                        }
+                    }
                     (DatabaseCall::Wal(_) | DatabaseCall::Archive, Some(primary)) => {
                         forward(node, (primary, id), region, &message).await.map(Some)
                     }

@@ -11,7 +11,10 @@ impl Command {
             Command::Access(AccessCommand::RecordOrder(order)) if order.node != node => {
                 Some("a node records only the orders that it took")
             }
-            Command::Reconfigure { change: DatabaseChange::DropReplica { .. }, .. } => None,
+            Command::Reconfigure {
+                change: DatabaseChange::DropReplica { .. } | DatabaseChange::Wake { .. },
+                ..
+            } => None,
             Command::Reconfigure { .. }
             | Command::Claim { .. }
             | Command::Advance { .. }

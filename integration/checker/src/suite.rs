@@ -27,7 +27,7 @@ const LAST_COPY: &str = "the last copy";
 
 /// The smaller models, which `make test` checks.
 pub const QUICK_MODELS: [&str; 7] =
-    ["failover", "voters change", "late orders", "switchover", "sleep with a fault", LAST_COPY, REGIONS];
+    ["failover", "voters change", "late orders", "switchover", "sleep of two copies", LAST_COPY, REGIONS];
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -161,6 +161,7 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
             Vec::new(),
         ),
         ("sleep", WriteBounds { sleeps: 1, faults: most, elections: 1 + some, ..quiet() }, Vec::new()),
+        ("sleep of two copies", WriteBounds { voters: 1, copies: 2, sleeps: 1, ..quiet() }, Vec::new()),
         (
             "sleep with a fault",
             WriteBounds { voters: 1, copies: 2, sleeps: 1, faults: 1 + some, elections: 1 + some, ..quiet() },

@@ -6,7 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver::http_get;
 use quorate_integration::ledger::LedgerPlan;
 
-use quorate_integration::admin::DatabaseView;
+use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{RegionPair, with_regions};
 use quorate_integration::sql::expect_sqlstate;
@@ -24,12 +24,20 @@ fn three_nodes() -> ClusterOptions {
     ClusterOptions { nodes: 3, ..ClusterOptions::default() }
 }
 
+/// No report names it.
+fn data_of(cluster: &Cluster, replica: &ReplicaRow) -> std::path::PathBuf {
+    let directory =
+        cluster.node(&replica.node).unwrap().data_dir.join("replicas").join(&replica.replica).join("data");
+    assert!(replica.pid.is_none() || replica.data_directory == directory, "{replica:?}");
+    directory
+}
+
 /// Until the map says so, and no replica has a process.
-async fn asleep(admin: &AdminClient, database: &str) -> anyhow::Result<DatabaseView> {
-    wait::until(&format!("{database} sleeps"), HEAL_LIMIT, async || {
-        let view = admin.database(database).await?;
+async fn asleep(cluster: &Cluster, admin: &AdminClient) -> anyhow::Result<DatabaseView> {
+    wait::until("it sleeps", HEAL_LIMIT, async || {
+        let view = admin.database(DEMO_DATABASE).await?;
         let runs =
-            view.replicas.iter().any(|replica| !process::of_instance(&replica.data_directory).is_empty());
+            view.replicas.iter().any(|replica| !process::of_instance(&data_of(cluster, replica)).is_empty());
         Ok(if view.row.phase == "asleep" && !runs {
             Ok(view)
         } else {
@@ -84,7 +92,7 @@ fn it_has_no_process_and_its_clients_stay() {
         pinned.run("DROP TABLE mine").await?;
         drop(pinned);
 
-        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        let slept = asleep(cluster, &admin).await?;
         monitor(cluster, &admin).await?;
         ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
 
@@ -95,7 +103,7 @@ fn it_has_no_process_and_its_clients_stay() {
         })
         .await?;
         for port in &ports {
-            asleep(&admin, DEMO_DATABASE).await?;
+            asleep(cluster, &admin).await?;
             expect_value(port, "SELECT count(*) FROM kept", "1").await?;
         }
         ensure!(admin.database(DEMO_DATABASE).await?.row.primary == slept.row.primary);
@@ -103,7 +111,7 @@ fn it_has_no_process_and_its_clients_stay() {
         // A password changes in another database of the server, which does not wait for the one that sleeps.
         idle.run("CREATE ROLE web LOGIN PASSWORD 'old'; GRANT CONNECT ON DATABASE app TO web").await?;
         idle.run("CREATE DATABASE other").await?;
-        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        let slept = asleep(cluster, &admin).await?;
         ports[0].with_database("other").session().await?.run("ALTER ROLE web PASSWORD 'new'").await?;
         let web = Endpoint::new(ports[1].port, "web@demo", "old", "app");
         expect_sqlstate(web.connect().await, "28P01", "the former password")?;
@@ -118,13 +126,13 @@ fn lost_copies_are_rebuilt_while_nobody_uses_it() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         cluster.nodes()[0].app().session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
         cluster.admin().await?.rows(SOON).await?;
-        let first = asleep(&cluster.admin().await?, DEMO_DATABASE).await?;
+        let first = asleep(cluster, &cluster.admin().await?).await?;
         let lost = first.row.primary.clone().context("a primary")?;
         nemesis::kill_node(cluster, &lost)?;
         let admin = AdminClient::open(&cluster.others(&lost)).await?;
         let without = async |gone: &str| {
             wait::until("three copies that sleep", 2 * HEAL_LIMIT, async || {
-                let view = asleep(&admin, DEMO_DATABASE).await?;
+                let view = asleep(cluster, &admin).await?;
                 let is_whole = view.replicas.len() == 3
                     && view.replicas.iter().all(|replica| replica.node != gone && replica.replica != gone);
                 Ok(if is_whole { Ok(view) } else { Err(view) })
@@ -132,7 +140,7 @@ fn lost_copies_are_rebuilt_while_nobody_uses_it() {
             .await
         };
         let second = without(&lost).await?;
-        nemesis::empty(&second.replicas[0].data_directory)?;
+        nemesis::empty(&data_of(cluster, &second.replicas[0]))?;
         without(&second.replicas[0].replica).await?;
         expect_value(&cluster.others(&lost)[0].app(), "SELECT count(*) FROM kept", "1").await
     });
@@ -145,8 +153,10 @@ fn it_is_restored_scrubbed_and_moved() {
         let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
         admin.rows(SOON).await?;
         port.session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
-        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        let slept = asleep(cluster, &admin).await?;
         let within = SystemTime::now();
+        ensure!(!backups::kinds_of_points(&admin, DEMO_DATABASE).await?.is_empty());
+        ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
         backups::restore(&admin, &format!("demo.app TO demo.early {}", as_of(within))).await?;
         backups::restore(&admin, "demo.app TO demo.latest").await?;
         port.session().await?.run("INSERT INTO kept VALUES (2)").await?;
@@ -164,13 +174,13 @@ fn it_is_restored_scrubbed_and_moved() {
             free.context("a free node")?.name
         );
         for order in ["BACKUP DATABASE demo.app", "CHECK DATABASE demo.app", &order] {
-            asleep(&admin, DEMO_DATABASE).await?;
+            asleep(cluster, &admin).await?;
             let rows = admin.rows_within(order, HEAL_LIMIT).await?;
             if let Some(operation) = rows.first().and_then(|row| row.text("operation").ok()) {
                 admin.wait_operation(&operation, HEAL_LIMIT).await?;
             }
         }
-        asleep(&admin, DEMO_DATABASE).await?;
+        asleep(cluster, &admin).await?;
         admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
         admin.run_operation("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
         expect_value(&port, "SELECT count(*) FROM kept", "2").await
@@ -190,7 +200,7 @@ fn memory_bounds_how_many_are_awake() {
         let awake =
             async || anyhow::Ok(admin.databases().await?.iter().filter(|row| row.phase != "asleep").count());
         wait::until("room", HEAL_LIMIT, async || {
-            awake().await.map(|count| if count < 3 { Ok(()) } else { Err(count) })
+            awake().await.map(|count| if count <= 3 { Ok(()) } else { Err(count) })
         })
         .await?;
         for name in names.iter().cycle().take(15) {
@@ -214,7 +224,7 @@ fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
             cluster.admin().await?.rows(SOON).await?;
             // About as long as it takes to fall asleep.
             let plan = LedgerPlan::over(&ports, 1).without_readers().paced(Duration::from_millis(1_500));
-            let (ledger, mut sleeps) = (Ledger::begin(plan).await?, 0);
+            let ledger = Ledger::begin(plan).await?;
             for round in 0..10 {
                 let admin = cluster.admin().await?;
                 admin
@@ -224,7 +234,7 @@ fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
                         HEAL_LIMIT,
                     )
                     .await?;
-                sleeps += 1;
+
                 let victim = cluster.nodes()[random.random_range(0..3)].name.clone();
                 nemesis::kill_node(cluster, &victim)?;
                 tokio::time::sleep(Duration::from_millis(random.random_range(0..3_000))).await;
@@ -232,7 +242,7 @@ fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
                 ledger.progress(2, HEAL_LIMIT).await?;
             }
             let verdict = ledger.end(&ports[0]).await?;
-            eprintln!("{sleeps} kills: {verdict}");
+            eprintln!("{verdict}");
             verdict.verify()
         },
     );
@@ -246,17 +256,20 @@ fn its_copies_in_the_other_region_have_every_commit() {
         let admin = regions.admin(East).await?;
         admin.rows(SOON).await?;
         regions.app(East).session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
-        let slept = asleep(&admin, DEMO_DATABASE).await?;
+        let slept = asleep(regions.cluster(East), &admin).await?;
         // Longer than a link may be silent.
         tokio::time::sleep(Duration::from_secs(20)).await;
         for side in [East, West] {
             let status = regions.admin(side).await?.rows("SHOW STATUS").await?;
             ensure!(status.len() == 1, "{status:?}");
         }
+        let primary = regions.cluster(East).node(slept.row.primary.as_deref().context("a primary")?)?;
+        let (_, page) = http_get(primary.http, "/metrics").await?;
+        ensure!(page.contains("quorate_geo_copies{server=\"demo\",database=\"app\"} 3"), "{page}");
         ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
         regions.app(West).session().await?.run("INSERT INTO kept VALUES (2)").await?;
-        asleep(&admin, DEMO_DATABASE).await?;
-        regions.admin(West).await?.rows_within("SWITCHOVER REGION TO west", HEAL_LIMIT).await?;
+        asleep(regions.cluster(East), &admin).await?;
+        admin.rows_within("SWITCHOVER REGION TO west", HEAL_LIMIT).await?;
         expect_value(&regions.app(West), "SELECT count(*) FROM kept", "2").await
     });
 }

@@ -119,7 +119,7 @@ fn the_example_is_applied_migrated_and_removed() {
             "CREATE TABLE notes ();\nALTER TABLE orders ADD note text NOT NULL;",
         )?;
         example.edit("shop.toml", "version = 2", "version = 3")?;
-        example.refused("apply", "10_note.sql, line 2").await?;
+        example.refused("apply", "10_note.sql line 2").await?;
         let found = versions(&admin).await?;
         ensure!(found == ["shop-acme production 2 3", "shop-bakery trial 2 "], "{found:?}");
         example.edit("migrations/10_note.sql", "NOT NULL", "")?;

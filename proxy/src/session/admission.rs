@@ -41,7 +41,13 @@ impl ProxyContext {
             }
             &ProxyRequest::Movable { database } => {
                 let (count, pinned) = self.sessions.movable(database);
-                return ProxyResponse::Movable { count, pinned };
+                let pooled = self
+                    .pools
+                    .rows()
+                    .into_iter()
+                    .find(|pool| pool.database == database)
+                    .map_or(0, |pool| pool.idle);
+                return ProxyResponse::Movable { count: count + pooled as u32, pinned };
             }
             &ProxyRequest::ListenerLeft { database, .. } => {
                 // A replica that wakes may have no gate yet.

@@ -478,7 +478,19 @@ impl Actor {
                 map.integer_setting(quorate_model::SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
             let has_turn = *cause == WakeCause::Order
                 || self.wakes.admit(database.id, per_node * map.nodes.len(), self.now_ms());
-            if !has_turn || map.node_without_room(database).is_some() {
+            if !has_turn {
+                return;
+            }
+            if map.node_without_room(database).is_some() {
+                // Neither routine nor an archive that fails takes memory from the databases that are awake.
+                let now_ms = quorate_clock::unix_ms();
+                let is_urgent = map
+                    .pending_work(database, now_ms)
+                    .map_or(*cause == WakeCause::Repair, |(cause, _)| cause == WakeCause::Order);
+                if let Some(refusal) = map.wake(database, *cause, now_ms).filter(|_| is_urgent) {
+                    let map = self.map.clone();
+                    tokio::spawn(async move { map.propose(refusal).await });
+                }
                 return;
             }
         }

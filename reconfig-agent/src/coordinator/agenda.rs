@@ -107,6 +107,7 @@ mod tests {
             let turns = [(); 3].map(|()| agenda.take(&all, true));
             assert_eq!(turns.each_ref().map(BTreeSet::len), [TURN, TURN, 1]);
             assert!(turns.iter().flatten().eq(all.keys()));
+            assert!((3..SWEEP_TICKS).all(|_| agenda.take(&all, true).is_empty()));
         }
     }
 

@@ -17,7 +17,11 @@ pub fn last_safe_copy(database: &Database, node: NodeId, reports: &ReportsByNode
         _ if matches!(database.phase, Phase::Dropping | Phase::Following) => None,
         _ if database.phase == Phase::Creating => Some("is being created".to_owned()),
         _ if database.is_asleep() => {
-            let answers = |id: &_| database.node_of(*id).is_some_and(|node| reports.contains_key(&node));
+            // A replica that sleeps reports only faults.
+            let answers = |id: &_| {
+                database.node_of(*id).is_some_and(|node| reports.contains_key(&node))
+                    && report_of(database, *id, reports).is_none()
+            };
             (!database.is_covered_by(&database.copies().filter(answers).collect()))
                 .then(|| "sleeps, and cannot wake without it".to_owned())
         }

@@ -59,7 +59,7 @@ pub(super) fn begin(view: &ClusterView<'_>, database: &Database) -> Option<Decis
         && !database.is_read_only()
         && database.learners().all(|id| is_down(view, database, id))
         && !can_be_repaired(view, database)
-        && view.map.pending_work(database, view.unix_ms).is_none();
+        && view.map.work_before_sleep(database, view.unix_ms).is_none();
     may_sleep.then(|| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(primary) }))
 }
 

@@ -1,5 +1,8 @@
 //! `SHOW GEO`, and the statements that move a server between two regions.
 
+/// Those that sleep must wake for it, and need memory.
+const SWITCHES_AT_ONCE: usize = 16;
+
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::SettingChanges;
@@ -8,6 +11,7 @@ use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use crate::timestamp::iso8601;
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use quorate_fleet::SpecialNeeds;
 use quorate_geo::{ForcedDatabase, GeoRow};
 use quorate_model::regions::servers::{GeoServer, IS_DRILL, OFF};
@@ -199,6 +203,7 @@ pub async fn check_changes(
                     .iter()
                     .filter(|of| of.database == database.id)
                     .map(|of| of.size_bytes)
+                    .chain(map.slept_bytes(database))
                     .max()
                     .unwrap_or(0)
             };
@@ -321,7 +326,8 @@ impl AdminStatement for SwitchServers {
             ))
             .hint("Nothing was changed. See SHOW GEO, and try again."));
         } else {
-            let switched = join_all(Vec::from_iter(servers.iter().map(|server| geo.switch(server.id)))).await;
+            let switches = Vec::from_iter(servers.iter().map(|server| geo.switch(server.id)));
+            let switched: Vec<_> = stream::iter(switches).buffered(SWITCHES_AT_ONCE).collect().await;
             let results = servers
                 .iter()
                 .zip(switched)

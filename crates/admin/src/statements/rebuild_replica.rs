@@ -33,15 +33,20 @@ struct RebuildReplica {
 #[async_trait::async_trait]
 impl AdminStatement for RebuildReplica {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (reports, map) = (session.context.reports().await, session.current_map().await?);
+        let (reports, map) = (session.context.reports_by_node().await, session.current_map().await?);
         let (database, node) = (lookup::database(&map, &self.name)?, lookup::node(&map, &self.node)?);
         let Some(replica) = database.copies().find(|id| database.node_of(*id) == Some(node.id)) else {
             return Err(SqlError::wrong_state(format!("{} has no replica on {}", self.name, node.name))
                 .hint("See SHOW REPLICAS."));
         };
         let is_sound = |id: &ReplicaId| {
+            let Some(of_node) = database.node_of(*id).and_then(|node| reports.get(&node)) else {
+                return false;
+            };
+            // A replica that sleeps reports only faults.
+            let report = of_node.iter().find(|report| report.replica == *id);
             !map.is_damaged(database, *id)
-                && (database.is_asleep() || reports.iter().any(|r| r.replica == *id && r.is_healthy()))
+                && report.map_or(database.is_asleep(), |report| report.is_healthy())
         };
         if database.current.members().filter(|id| *id != replica).filter(is_sound).count() < OTHERS_NEEDED {
             let message = format!(

@@ -3,7 +3,8 @@
 use crate::damage::SCRUB_REQUEST;
 use crate::settings::SCRUB_INTERVAL;
 use crate::sleep::{
-    MAINTAINED_AT, ROUTINE_MS, SLEEP_DUE, SLEPT_BYTES, SLEPT_END, SLEPT_SIGNATURE, WOKEN_AT, WakeCause,
+    MAINTAINED_AT, REFUSED_AT, REFUSED_SINCE, ROUTINE_MS, SLEEP_DUE, SLEPT_BYTES, SLEPT_END, SLEPT_SIGNATURE,
+    WOKEN_AT, WakeCause,
 };
 use crate::tenants::IS_NEW;
 use crate::{CommandError, Database, DatabaseChange, Facts, PartitionMap};
@@ -33,7 +34,7 @@ impl PartitionMap {
                     let why = format!("{} has no memory for another awake database", self.name_of(node));
                     return Err(CommandError::LimitReached(why));
                 }
-                facts.extend([WOKEN_AT.entry(now_ms)]);
+                facts.extend([WOKEN_AT.entry(now_ms), removed(REFUSED_SINCE.0), removed(REFUSED_AT.0)]);
                 // Logins then wait until it has followed its server.
                 let is_behind =
                     self.database_value(id, &SLEPT_SIGNATURE) != Some(self.server_signature(database));

@@ -19,6 +19,12 @@ pub const SLEEP_DUE: FactKey<u64> = FactKey::new("sleep.due_ms");
 /// The last [routine wake](WakeCause::Routine), or the first sleep.
 pub const MAINTAINED_AT: FactKey<u64> = FactKey::new("sleep.maintained_ms");
 
+/// Since when, and when last, a wake has found no memory.
+pub const REFUSED_SINCE: FactKey<u64> = FactKey::new("sleep.refused_since_ms");
+pub const REFUSED_AT: FactKey<u64> = FactKey::new("sleep.refused_ms");
+
+/// A refusal counts for so long, and is renewed after half of it.
+const REFUSAL_MS: u64 = 10_000;
 const WEEK_MS: u64 = 7 * 86_400_000;
 /// Autovacuum visits each database of an instance within a minute.
 pub const ROUTINE_MS: u64 = 90_000;
@@ -61,7 +67,9 @@ impl PartitionMap {
     /// Whether it is closed only because it sleeps, falls asleep or wakes.
     pub fn is_dormant(&self, database: &Database, now_ms: u64) -> bool {
         match database.phase {
-            Phase::Asleep => true,
+            Phase::Asleep => {
+                self.waits_for_memory(database, now_ms).is_none_or(|waited_ms| waited_ms < WAKE_LIMIT_MS)
+            }
             Phase::Switching { .. } => database.is_falling_asleep(),
             Phase::Waking | Phase::Electing { .. } | Phase::Promoting { .. } => self
                 .database_value(database.id, &WOKEN_AT)
@@ -73,6 +81,11 @@ impl PartitionMap {
     /// Of a database that sleeps.
     pub fn slept_bytes(&self, database: &Database) -> Option<u64> {
         database.is_asleep().then(|| self.database_value(database.id, &SLEPT_BYTES)).flatten()
+    }
+
+    /// Every acknowledged commit of a database that sleeps is before it.
+    pub fn slept_end(&self, database: &Database) -> Option<Lsn> {
+        database.is_asleep().then(|| self.database_value(database.id, &SLEPT_END).map(Lsn)).flatten()
     }
 
     /// Work that takes its instances, in words. It both prevents sleep and ends it.
@@ -154,17 +167,44 @@ impl PartitionMap {
         })
     }
 
-    /// `None` unless it sleeps, and has room to wake.
+    /// For how long somebody has tried to wake it in vain.
+    pub fn waits_for_memory(&self, database: &Database, now_ms: u64) -> Option<u64> {
+        self.database_value(database.id, &REFUSED_AT)
+            .filter(|at_ms| database.is_asleep() && now_ms < at_ms + REFUSAL_MS)?;
+        Some(now_ms.saturating_sub(self.database_value(database.id, &REFUSED_SINCE)?))
+    }
+
+    /// The memory that the databases which wait for it lack on a node. It is negative if some is left.
+    pub fn memory_shortage(&self, node: NodeId, now_ms: u64) -> i128 {
+        let waiting =
+            self.databases.on_node(node).filter(|database| self.waits_for_memory(database, now_ms).is_some());
+        let (used, limit) = self.awake_memory(node);
+        waiting.map(|database| i128::from(self.awake_bytes(database))).sum::<i128>() + i128::from(used)
+            - i128::from(limit)
+    }
+
+    /// Like [`PartitionMap::pending_work`]. But an archive that fails must not keep the memory from clients: its slot holds the WAL.
+    pub fn work_before_sleep(&self, database: &Database, now_ms: u64) -> Option<&'static str> {
+        let (cause, work) = self.pending_work(database, now_ms)?;
+        let is_failing = self.backups.written(database.id).is_some_and(|record| record.is_failing);
+        let is_short =
+            || database.replicas.values().any(|replica| self.memory_shortage(replica.node, now_ms) > 0);
+        (cause != WakeCause::Repair || !is_failing || !is_short()).then_some(work)
+    }
+
+    /// What brings a database that sleeps closer to its wake. Without room that is a refusal, for which others go to sleep.
     pub fn wake(&self, database: &Database, cause: WakeCause, now_ms: u64) -> Option<Command> {
-        (database.is_asleep() && self.node_without_room(database).is_none()).then_some(Command::Reconfigure {
-            database: database.id,
-            version: database.version,
-            change: DatabaseChange::Wake { cause, now_ms },
+        let (id, version) = (database.id, database.version);
+        if !database.is_asleep() || self.node_without_room(database).is_none() {
+            let change = DatabaseChange::Wake { cause, now_ms };
+            return database.is_asleep().then_some(Command::Reconfigure { database: id, version, change });
+        }
+        let is_due =
+            self.database_value(id, &REFUSED_AT).is_none_or(|at_ms| now_ms >= at_ms + REFUSAL_MS / 2);
+        let since_ms = now_ms - self.waits_for_memory(database, now_ms).unwrap_or(0);
+        is_due.then(|| Command::SetDatabaseFacts {
+            database: id,
+            facts: [REFUSED_SINCE.entry(since_ms), REFUSED_AT.entry(now_ms)].into(),
         })
     }
-}
-
-/// The memory to free on a node, so that the next wakes find room at once.
-pub fn excess_bytes((used, limit): (u64, u64), largest_replica: u64) -> u64 {
-    used.saturating_add((limit / 10).max(largest_replica).max(REPLICA_BYTES)).saturating_sub(limit)
 }

@@ -1,7 +1,7 @@
 //! How long each primary of this node has been idle, and which are due to sleep. Pure.
 
 use quorate_model::settings::SLEEP_AFTER;
-use quorate_model::sleep::{SLEEP_DUE, excess_bytes};
+use quorate_model::sleep::SLEEP_DUE;
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap};
 use std::collections::BTreeMap;
 
@@ -35,32 +35,107 @@ impl IdleBook {
             |(id, spell): (&DatabaseId, &IdleSpell)| Some((map.databases.get(id)?, now_ms - spell.since_ms));
         let mut all = Vec::from_iter(self.0.iter().filter_map(with_record));
         all.sort_by_key(|(_, idle_ms)| std::cmp::Reverse(*idle_ms));
-        let largest = all.iter().map(|(database, _)| map.awake_bytes(database)).max().unwrap_or(0);
-        let mut excess = BTreeMap::<NodeId, u64>::new();
+        // Each node's shortage, and the memory that it keeps free so that most wakes need not wait.
+        let mut nodes = BTreeMap::<NodeId, (i128, u64)>::new();
         let mut is_due = |database: &Database, idle_ms: u64| {
             let by_time = match map.database_value(database.id, &SLEEP_DUE) {
                 Some(due_ms) if due_ms > unix_ms => return false,
-                Some(_) => idle_ms > 0,
+                Some(_) => true,
                 None => map
                     .limit_setting(database, &SLEEP_AFTER)
                     .is_some_and(|seconds| idle_ms >= seconds * 1_000),
             };
-            let (bytes, nodes) =
+            let (bytes, hosts) =
                 (map.awake_bytes(database), || database.replicas.values().map(|replica| replica.node));
-            let mut excess_of =
-                |node| *excess.entry(node).or_insert_with(|| excess_bytes(map.awake_memory(node), largest));
-            let is_due =
-                by_time || bytes > 0 && idle_ms >= LEAST_IDLE_MS && nodes().any(|node| excess_of(node) > 0);
-            for node in nodes().filter(|_| is_due && bytes > 0) {
-                let left =
-                    excess.entry(node).or_insert_with(|| excess_bytes(map.awake_memory(node), largest));
-                *left = left.saturating_sub(bytes);
+            if bytes == 0 {
+                return by_time;
+            }
+            let mut is_short = |node| {
+                let measure = || (map.memory_shortage(node, unix_ms), map.awake_memory(node).1 / 10);
+                let (shortage, reserve) = *nodes.entry(node).or_insert_with(measure);
+                // A large database keeps its cache until somebody waits.
+                shortage + i128::from(if bytes <= reserve { reserve } else { 0 }) > 0
+            };
+            let is_due = hosts().filter(|node| is_short(*node)).count() > 0 || by_time;
+            for node in hosts().filter(|_| is_due) {
+                nodes.entry(node).and_modify(|(shortage, _)| *shortage -= i128::from(bytes));
             }
             is_due
         };
         all.into_iter()
-            .filter(|(database, idle_ms)| is_due(database, *idle_ms))
+            .filter(|(database, idle_ms)| *idle_ms >= LEAST_IDLE_MS && is_due(database, *idle_ms))
             .map(|(database, _)| database.id)
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use quorate_model::sleep::WakeCause;
+    use quorate_model::{Command, NodeRecord, Phase};
+
+    const MB: u64 = 1 << 20;
+
+    /// Databases with this memory on nodes with 1,000 MB for them. The first has been idle longest, and the last sleeps.
+    fn cluster(megabytes: &[u64]) -> (PartitionMap, IdleBook, Vec<DatabaseId>) {
+        let (mut map, mut book, placement) =
+            (PartitionMap::default(), IdleBook::default(), vec![NodeId(1), NodeId(2)]);
+        for node in &placement {
+            map.apply(Command::RegisterNode(NodeRecord::sample(*node))).unwrap();
+            let facts = [quorate_model::promises::MEMORY_FACT.entry(2_000 * MB)].into();
+            map.apply(Command::SetNodeFacts { node: *node, facts }).unwrap();
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+            .unwrap();
+        for number in 0..megabytes.len() {
+            let (name, placement) = (format!("d{number}"), placement.clone());
+            map.apply(Command::CreateDatabase { server: "s".into(), name, placement, now_ms: 0 }).unwrap();
+        }
+        let ids = Vec::from_iter(map.databases.values().map(|database| database.id));
+        for (at, (id, size)) in ids.iter().zip(megabytes).enumerate() {
+            let values = [(SLEEP_AFTER, 3_600), (quorate_model::settings::MEMORY, size * MB)];
+            let changes = values.map(|(setting, value)| (setting.name.to_owned(), value.to_string())).into();
+            map.apply(
+                map.change_stored(quorate_model::SettingOwner::Database(&map.databases[id]), changes)
+                    .unwrap(),
+            )
+            .unwrap();
+            let mut record = map.databases[id].clone();
+            record.phase = if at + 1 == ids.len() { Phase::Asleep } else { Phase::Stable };
+            if !record.is_asleep() {
+                book.0.insert(*id, IdleSpell { term: Epoch::default(), uses: 0, since_ms: at as u64 });
+            }
+            map.databases.insert(*id, record);
+        }
+        (map, book, ids)
+    }
+
+    #[test]
+    fn a_large_database_sleeps_early_only_for_one_that_waits() {
+        let (mut map, book, ids) = cluster(&[500, 450, 400]);
+        assert_eq!(book.due(&map, 60_000, 60_000), []);
+        map.apply(map.wake(&map.databases[&ids[2]], WakeCause::Use, 60_000).unwrap()).unwrap();
+        assert_eq!(book.due(&map, 60_000, 60_000), ids[..1]);
+        assert_eq!(book.due(&map, 500, 60_000), [], "they are in use");
+        assert_eq!(book.due(&map, 90_000, 90_000), [], "the client has left");
+        assert_eq!(book.due(&map, 4_000_000, 90_000), ids[..2]);
+    }
+
+    #[test]
+    fn small_databases_keep_a_tenth_free() {
+        let (map, book, ids) = cluster(&[64; 16]);
+        assert_eq!(book.due(&map, 60_000, 60_000), ids[..1]);
+    }
+
+    #[test]
+    fn a_wake_that_is_refused_for_long_is_an_outage() {
+        let (mut map, _, ids) = cluster(&[900, 400]);
+        let dormant = [1, 7, 13].map(|second| {
+            map.apply(map.wake(&map.databases[&ids[1]], WakeCause::Use, second * 1_000).unwrap()).unwrap();
+            map.is_dormant(&map.databases[&ids[1]], second * 1_000)
+        });
+        assert_eq!(dormant, [true, true, false]);
     }
 }

@@ -21,6 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(250);
+/// A smaller database writes all its buffers in a moment.
+const CHECKPOINT_BYTES: u64 = 64 << 20;
 const AT_ONCE: usize = 8;
 /// After an obstacle. It doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -102,7 +104,7 @@ impl Sleeper {
         let database = map.databases.get(&id).ok_or_else(moved)?;
         let (gate, instance) =
             self.gates.find(id).zip(self.agent.instance(database.current.primary)).ok_or_else(moved)?;
-        let work = map.pending_work(database, unix_ms()).map(|(_, work)| work.to_owned());
+        let work = map.work_before_sleep(database, unix_ms()).map(str::to_owned);
         if let Some(work) = work.or_else(|| self.backups.job_of(id)) {
             return Err(work);
         }
@@ -115,13 +117,17 @@ impl Sleeper {
                 .then(|| "a session of the other region, or of a silent node".to_owned());
             pinned.map(|state| format!("a session with {state}")).or(unknown).map_or(Ok(()), Err)?;
         }
+        // The stop has a deadline, past which unlogged tables would be emptied.
+        if instance.size_bytes() > CHECKPOINT_BYTES {
+            instance.checkpoint().await.map_err(|error| error.to_string())?;
+        }
         let signature = map.server_signature(database);
         quorate_tenancy::follow_server(&self.peers, id).await.map_err(|why| format!("its roles: {why}"))?;
         let end = match database.current.is_single() {
             true => Lsn(0),
             false => self.agent.quorum_end(id, database.epoch.term()).ok_or_else(moved)?,
         };
-        if map.backups.written(id).is_some() && !database.current.is_single() {
+        if map.backups.written(id).is_some_and(|record| !record.is_failing) && !database.current.is_single() {
             self.backups.flush(id).await.map_err(|why| format!("its archive: {why}"))?;
         }
         if self.geo.is_catching_up(id, end) {

@@ -107,9 +107,10 @@ impl ShowPoints {
                     .err()
                     .unwrap_or_else(|| no_archive(&name.to_string())));
             }
-            if let Some(database) = database
-                .filter(|database| map.backups.written(database.id).is_some_and(|record| !record.is_failing))
-            {
+            if let Some(database) = database.filter(|database| {
+                !database.is_asleep()
+                    && map.backups.written(database.id).is_some_and(|record| !record.is_failing)
+            }) {
                 // The rows tell how far it has come.
                 let _ = backups.flush(database.id).await;
             }

@@ -45,7 +45,10 @@ async fn all_asleep(admin: &AdminClient, count: usize, lost: &str) -> anyhow::Re
     loop {
         let rows = admin.databases().await?;
         let is_whole = |nodes: Vec<&str>| nodes.len() == 3 && !nodes.contains(&lost);
-        let asleep = rows.iter().filter(|row| row.phase == "asleep" && is_whole(row.secondaries.split(',').chain(row.primary.as_deref()).collect()));
+        let asleep = rows.iter().filter(|row| {
+            row.phase == "asleep"
+                && is_whole(row.secondaries.split(',').chain(row.primary.as_deref()).collect())
+        });
         let asleep = asleep.count();
         if asleep == count {
             return Ok(());
@@ -54,7 +57,11 @@ async fn all_asleep(admin: &AdminClient, count: usize, lost: &str) -> anyhow::Re
             (most, since) = (asleep, Instant::now());
             eprintln!("{asleep} of {count} sleep with three replicas");
         }
-        ensure!(since.elapsed() < STALL_LIMIT, "{asleep} of {count} sleep: {:?}", admin.rows("SHOW STATUS").await?);
+        ensure!(
+            since.elapsed() < STALL_LIMIT,
+            "{asleep} of {count} sleep: {:?}",
+            admin.rows("SHOW STATUS").await?
+        );
         sleep(Duration::from_secs(3)).await;
     }
 }
@@ -64,8 +71,9 @@ fn usage(pid: u32) -> anyhow::Result<(f64, f64)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = Vec::from_iter(stat.rsplit_once(") ").context("no name")?.1.split(' '));
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-let resident_kib = status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).context("no VmRSS")?;
-let field = |at: usize| fields[at].parse::<f64>();
+    let resident_kib =
+        status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).context("no VmRSS")?;
+    let field = |at: usize| fields[at].parse::<f64>();
     Ok(((field(11)? + field(12)?) / TICKS_PER_SECOND, resident_kib.parse::<f64>()? * 1024.0))
 }
 
@@ -83,17 +91,35 @@ async fn idle_cost(cluster: &Cluster) -> anyhow::Result<String> {
 
 fn spread(times: Vec<Duration>) -> String {
     let all = Distribution::of(times);
-    format!("median {:.2} s, p99 {:.2} s, of {}", all.quantile(0.5).as_secs_f64(), all.quantile(0.99).as_secs_f64(), all.count())
+    format!(
+        "median {:.2} s, p99 {:.2} s, of {}",
+        all.quantile(0.5).as_secs_f64(),
+        all.quantile(0.99).as_secs_f64(),
+        all.count()
+    )
 }
 
-async fn measure(cluster: &mut Cluster, count: usize, seconds: u64, tell: &mut impl FnMut(String, String)) -> anyhow::Result<()> {
+async fn measure(
+    cluster: &mut Cluster,
+    count: usize,
+    seconds: u64,
+    tell: &mut impl FnMut(String, String),
+) -> anyhow::Result<()> {
     let (admin, seed) = (cluster.admin().await?, size::seed());
     eprintln!("QUORATE_SEED={seed}");
     let (mut tenants, mut random) = (BenchTenants::new(cluster)?, StdRng::seed_from_u64(seed));
     let tenth = tenants.apply(count / 10).await?;
     let all = tenth + tenants.apply(count).await?;
-    tell(format!("Creating {} tenants, and {count}", count / 10), format!("{tenth:.0} s and {all:.0} s: {:.1} times as long", all / tenth));
-    let users = admin.rows("SHOW NODES").await?.iter().map(|row| row.text("users")).collect::<anyhow::Result<Vec<_>>>()?;
+    tell(
+        format!("Creating {} tenants, and {count}", count / 10),
+        format!("{tenth:.0} s and {all:.0} s: {:.1} times as long", all / tenth),
+    );
+    let users = admin
+        .rows("SHOW NODES")
+        .await?
+        .iter()
+        .map(|row| row.text("users"))
+        .collect::<anyhow::Result<Vec<_>>>()?;
     tell("System users on each node".to_owned(), users.join(", "));
     all_asleep(&admin, count, "").await?;
     tell("A daemon, with all asleep".to_owned(), idle_cost(cluster).await?);
@@ -107,12 +133,18 @@ async fn measure(cluster: &mut Cluster, count: usize, seconds: u64, tell: &mut i
         nemesis::kill_node(cluster, &lost.name).map(drop)
     };
     let ((visits, commits), ()) = tokio::try_join!(tenants.use_at_random(2 * half, &mut random), lose)?;
-    tell(format!("20 at a time for {seconds} s, with a node lost"), format!("{visits} visits, {commits} commits"));
+    tell(
+        format!("20 at a time for {seconds} s, with a node lost"),
+        format!("{visits} visits, {commits} commits"),
+    );
     nemesis::empty(&lost.data_dir)?;
     let began = Instant::now();
     cluster.join_node("n4", "fd4").await?;
     all_asleep(&admin, count, &lost.name).await?;
-    tell("Rebuilding every third replica on a new node".to_owned(), format!("{:.0} s", began.elapsed().as_secs_f64()));
+    tell(
+        "Rebuilding every third replica on a new node".to_owned(),
+        format!("{:.0} s", began.elapsed().as_secs_f64()),
+    );
     tenants.verify().await?;
     tell("Lost commits, migrations or tenants".to_owned(), "none".to_owned());
     Ok(())
@@ -123,8 +155,13 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let free = rustix::fs::statvfs(disk)?;
     let room = (free.f_bavail * free.f_frsize / TENANT_BYTES) as usize;
     let count = args.tenants.unwrap_or(room.min(1_000)) / 10 * 10;
-    ensure!((10..=room).contains(&count), "{} has room for {room} tenants, and 10 are the least", disk.display());
-    let mut cluster = Cluster::start_in(disk, ClusterOptions { nodes: 3, ..ClusterOptions::default() }).await?;
+    ensure!(
+        (10..=room).contains(&count),
+        "{} has room for {room} tenants, and 10 are the least",
+        disk.display()
+    );
+    let mut cluster =
+        Cluster::start_in(disk, ClusterOptions { nodes: 3, ..ClusterOptions::default() }).await?;
     let mut report = format!("| {count} tenants on three nodes | |\n|---|---|\n");
     let mut tell = |what: String, figure: String| {
         println!("{what}: {figure}");

@@ -34,7 +34,14 @@ impl BenchTenants {
         let example = binaries::sources().join("../examples/shop");
         ensure!(std::process::Command::new("cp").arg("-r").arg(example).arg(&folder).status()?.success());
         let (admin_port, ports) = (nodes[0].admin, [nodes[0].client, nodes[1].client]);
-        let tenants = BenchTenants { folder, admin_port, ports, logins: Vec::new(), rows: Mutex::default(), orders: BTreeSet::new() };
+        let tenants = BenchTenants {
+            folder,
+            admin_port,
+            ports,
+            logins: Vec::new(),
+            rows: Mutex::default(),
+            orders: BTreeSet::new(),
+        };
         tenants.edit("5 min", "2 s").map(|()| tenants)
     }
 
@@ -57,7 +64,8 @@ impl BenchTenants {
         let shown = std::fs::read_to_string(self.folder.join("passwords.csv"))?;
         let passwords = BTreeMap::from_iter(shown.lines().filter_map(|line| line.rsplit_once(',')));
         let login = |n: usize| {
-            let password = passwords.get(format!("shop-t{n},owner").as_str()).context("no password was shown")?;
+            let password =
+                passwords.get(format!("shop-t{n},owner").as_str()).context("no password was shown")?;
             Ok(Endpoint::new(self.ports[n % 2], &format!("owner@shop-t{n}"), password, "app"))
         };
         self.logins = (0..count).map(login).collect::<anyhow::Result<_>>()?;
@@ -105,7 +113,8 @@ impl BenchTenants {
     /// Returns the visits and their commits.
     pub async fn use_at_random(&self, time: Duration, random: &mut StdRng) -> anyhow::Result<(u64, u64)> {
         let (began, unused) = (Instant::now(), &Mutex::new(Vec::from_iter(0..self.logins.len())));
-        let choices = std::iter::from_fn(|| (began.elapsed() < time).then(|| random.random::<u32>() as usize));
+        let choices =
+            std::iter::from_fn(|| (began.elapsed() < time).then(|| random.random::<u32>() as usize));
         let visit = async |choice: usize| {
             let tenant = {
                 let mut unused = unused.lock();
@@ -124,8 +133,13 @@ impl BenchTenants {
     pub async fn verify(&self) -> anyhow::Result<()> {
         let verify = async |tenant: usize| {
             let session = self.logins[tenant].session().await?;
-            let found = session.value("SELECT concat_ws(' ', sum(cents), (SELECT count(*) FROM orders)) FROM products").await?;
-            ensure!(found == Some(format!("2501 {}", u8::from(self.orders.contains(&tenant)))), "t{tenant} has {found:?}");
+            let found = session
+                .value("SELECT concat_ws(' ', sum(cents), (SELECT count(*) FROM orders)) FROM products")
+                .await?;
+            ensure!(
+                found == Some(format!("2501 {}", u8::from(self.orders.contains(&tenant)))),
+                "t{tenant} has {found:?}"
+            );
             self.check_ledger(tenant).await
         };
         stream::iter(0..self.logins.len()).map(verify).buffer_unordered(4).try_collect().await
