@@ -27,6 +27,8 @@ pub struct DatabaseGoal {
     pub(crate) settings: Vec<SettingGoal>,
     /// The roles that may connect.
     pub connect: Vec<String>,
+    /// The unit's other logins.
+    pub barred: Vec<String>,
     pub scripts: Arc<DatabaseScripts>,
 }
 
@@ -184,14 +186,20 @@ impl Unit {
                 .filter_map(|(setting, value)| Some((setting.name.to_owned(), value.clone()?.into()))),
         );
 
-        let logins = || {
-            file.server
-                .roles
-                .iter()
-                .filter(|(_, role)| role.login && !role.absent)
-                .map(|(name, _)| name.clone())
-                .collect()
-        };
+        let roles = &file.server.roles;
+        let logins = Vec::from_iter(
+            roles.iter().filter(|(_, role)| role.login && !role.absent).map(|(name, _)| name.clone()),
+        );
+        // Any other name may be of a role that a migration creates.
+        let named = roles
+            .values()
+            .flat_map(|role| &role.member_of)
+            .chain(file.database.values().flat_map(|entry| entry.connect.iter().flatten()));
+        for name in named.filter(|name| !roles.contains_key(*name) && **name != admin) {
+            if let Some(meant) = quorate_model::suggest::closest(name, roles.keys().map(String::as_str)) {
+                return Err(format!("the unit has no role {name:?}; hint: did you mean {meant}?"));
+            }
+        }
         let mut databases = Vec::new();
         for (name, entry) in &file.database {
             check_database_name(name)
@@ -199,10 +207,12 @@ impl Unit {
                 .map_err(|error| error.to_string())?;
             let Some(scripts) = self.scripts.get(name).cloned() else { continue };
             let settings = goals(SettingScope::Database, &entry.settings, &values, normalize)?;
+            let connect = entry.connect.as_ref().unwrap_or(&logins);
             databases.push(DatabaseGoal {
                 name: name.clone(),
                 settings,
-                connect: entry.connect.clone().unwrap_or_else(logins),
+                connect: connect.clone(),
+                barred: logins.iter().filter(|role| !connect.contains(role)).cloned().collect(),
                 scripts,
             });
         }

@@ -156,7 +156,17 @@ fn role_steps(instance: &UnitInstance, state: &InstanceState, database: &str) ->
     for (name, role) in &instance.roles {
         let (has, quoted) = (state.roles.get(name), identifier(name));
         if role.absent {
-            late.extend(has.map(|_| UnitStep::Drop(Box::new(sql(format!("DROP ROLE IF EXISTS {quoted}"))))));
+            // The admin login gets what it owns, and its privileges go.
+            let admin = identifier(&instance.admin);
+            let statement = format!("REASSIGN OWNED BY {quoted} TO {admin}; DROP OWNED BY {quoted}");
+            let emptied = instance
+                .databases
+                .iter()
+                .map(|of| UnitStep::Sql { database: of.name.clone(), statement: statement.clone() });
+            let dropped = UnitStep::Drop(Box::new(sql(format!("DROP ROLE IF EXISTS {quoted}"))));
+            let steps =
+                [sql(format!("GRANT {quoted} TO {admin}"))].into_iter().chain(emptied).chain([dropped]);
+            late.extend(steps.filter(|_| has.is_some()));
             continue;
         }
         let limit = role.connections.filter(|limit| value(has, "limit") != limit.to_string());
@@ -234,7 +244,11 @@ pub fn plan(instance: &UnitInstance, state: &InstanceState) -> Result<Vec<UnitSt
     );
     steps.extend(late);
     let is_news = |goal: &&SettingGoal| !state.server.is_empty() || goal.shown != GEO.default;
-    steps.extend(alter(&owner, instance.settings.iter().filter(is_geo).filter(is_news), has));
+    let ends_copies = instance.settings.iter().filter(is_geo).any(|goal| goal.shown == GEO.default);
+    let guarded = |step| if ends_copies { UnitStep::Drop(Box::new(step)) } else { step };
+    steps.extend(
+        alter(&owner, instance.settings.iter().filter(is_geo).filter(is_news), has).into_iter().map(guarded),
+    );
 
     let version = instance.version.to_string();
     let is_marked = value(has, UNIT_PENDING.name) == version;

@@ -103,6 +103,12 @@ pub(crate) fn load(path: &Path, parameters: &[&str]) -> Result<Vec<ScriptFile>, 
     if path.is_dir() {
         let entries = path.read_dir().and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
         paths = entries.map_err(|error| UnitError::in_file(path, error))?;
+        if let Some(hidden) = paths.iter().find(|path| name_of(path).to_lowercase().ends_with(".sql.txt")) {
+            return Err(UnitError::in_file(
+                hidden,
+                "it would not run; hint: remove the .txt that an editor has added",
+            ));
+        }
         paths.retain(|path| {
             let name = name_of(path).to_lowercase();
             name.ends_with(".sql") && !name.ends_with(".down.sql") && !name.starts_with('.')

@@ -60,6 +60,9 @@ async fn monitor(cluster: &Cluster, admin: &AdminClient) -> anyhow::Result<()> {
         admin.rows(&format!("SHOW {subject}")).await?;
     }
     admin.rows("CHECK CLUSTER").await?;
+    admin.until_row("SHOW PARAMETERS", &[("state", "asleep")], HEAL_LIMIT).await?;
+    let failover = admin.rows("EXPLAIN FAILOVER demo.app").await?;
+    ensure!(!format!("{failover:?}{:?}", admin.session.take_notices()).contains("does not answer"));
     let status = admin.rows("SHOW STATUS").await?;
     ensure!(status.len() == 1 && status[0].text("severity")? == "ok", "{status:?}");
     let mut pages = String::new();
@@ -87,6 +90,7 @@ fn it_has_no_process_and_its_clients_stay() {
             idle.client.prepare("SELECT current_setting('work_mem') || count(*) FROM kept").await?;
         listener.run("LISTEN news").await?;
         pinned.run("CREATE TEMP TABLE mine (n int)").await?;
+        admin.rows("ALTER DATABASE demo.app SET lock_timeout = '1min'").await?;
         admin.rows(SOON).await?;
         admin.until_row("SHOW DATABASES", &[("kept_awake_by", "a session with")], HEAL_LIMIT).await?;
         pinned.run("DROP TABLE mine").await?;
@@ -207,7 +211,10 @@ fn memory_bounds_how_many_are_awake() {
             expect_value(&port.with_database(name), "SELECT current_database()", name).await?;
             ensure!(awake().await? <= 3);
         }
-        Ok(())
+        admin.rows_within("SLEEP DATABASE demo.app", HEAL_LIMIT).await?;
+        cluster.stop_demo().await?;
+        cluster.start_demo().await?;
+        expect_value(&port.with_database("b"), "SELECT current_database()", "b").await
     });
 }
 

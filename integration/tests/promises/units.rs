@@ -129,6 +129,15 @@ fn the_example_is_applied_migrated_and_removed() {
         ensure!(example.run("apply").await?.out.is_empty(), "a password was shown again");
         ensure!(report.value("SELECT count(note) FROM orders").await?.as_deref() == Some("0"));
         example.expect_empty_plan().await?;
+        example.edit("shop.toml", "report = {", "report = { absent = true,")?;
+        example.edit("shop.toml", "check =", "connect = []\ncheck =")?;
+        let line = format!("apply {}/shop.toml tenant=bakery --allow-drop", example.folder.display());
+        let dropped = driver::quorate(example.admin_port, &line, HEAL_LIMIT).await?;
+        ensure!(dropped.success, "{dropped:?}");
+        for role in ["report", "web"] {
+            ensure!(login(cluster, &shown, "shop-bakery", role)?.connect().await.is_err(), "{role} logs in");
+        }
+        example.edit("shop.toml", "absent = true,", "")?;
         example.edit("migrations/1_tables.sql", "cents", "pence")?;
         example.refused("apply", "1_tables.sql has changed since it ran").await?;
 

@@ -112,6 +112,16 @@ impl FailoverQuery<'_> {
 
 pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
     let database = question.database;
+    if database.is_asleep() {
+        let (name, primary) = (question.map.full_name(database), question.name(database.current.primary));
+        let summary = vec![
+            format!("{name} is asleep, so none of its replicas runs"),
+            format!(
+                "its next client wakes it, with {primary} as the primary if that answers; SHOW STATUS tells of missing replicas"
+            ),
+        ];
+        return Explanation { summary, rows: Vec::new() };
+    }
     let primary = question.healthy_primary();
     // The replicas that would reply if the primary were lost now.
     let answering: BTreeMap<ReplicaId, Position> = database

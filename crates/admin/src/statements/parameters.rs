@@ -4,7 +4,7 @@ use super::StatementSpec;
 use crate::language::setting::{source, source_of};
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
-use quorate_model::parameters::{ParameterChanges, Parameters, digest};
+use quorate_model::parameters::{ParameterChanges, ParameterValue, Parameters, digest};
 use quorate_model::settings::SettingScope;
 use quorate_model::suggest::closest;
 use quorate_model::{ClusterSetting, Database, Feature, PartitionMap, ReplicaId, SettingOwner, SqlError};
@@ -29,7 +29,7 @@ const COLUMNS: &[Column] = &[
         "source",
         "cluster, server, database, or tier and its name; after \"memory of\" if it follows from that.",
     ),
-    text("state", "applied, pending, rolled back, or failed if a replica runs with other values."),
+    text("state", "applied, pending, rolled back, asleep, or failed if a replica runs with other values."),
     text("detail", "What the change is doing or waiting for, or why it failed."),
 ];
 
@@ -96,6 +96,22 @@ async fn show_parameters(session: &StatementContext) -> Result<Vec<ResultRow>, S
 }
 
 fn rows(map: &PartitionMap, database: &Database, reports: &CapacityReports) -> Vec<ResultRow> {
+    if database.is_asleep() {
+        let (server, wanted) =
+            (map.servers.get(&database.server), map.wanted_parameters(SettingOwner::Database(database)));
+        let row = |(name, value): (String, ParameterValue<'_>)| {
+            vec![
+                server.map(|server| server.name.as_str()).into(),
+                database.name.as_str().into(),
+                name.into(),
+                value.text.as_str().into(),
+                source_of(&value).into(),
+                "asleep".into(),
+                "in force from its next wake".into(),
+            ]
+        };
+        return wanted.into_iter().map(row).collect();
+    }
     let Some((goal, step)) = step_of(map, database, reports) else { return Vec::new() };
     let (owner, loaded) = (SettingOwner::Database(database), digest(&map.parameters(database)));
     let (wanted, rollbacks) = (map.wanted_parameters(owner), map.rollbacks(database));

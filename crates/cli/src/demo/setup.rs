@@ -73,7 +73,10 @@ pub async fn bring_up(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::
     }
     loop {
         let app = app().await?;
-        if app.is_some_and(|r| r.get("open") == Some("t") && r.get("phase") == Some("stable")) {
+        // The login below wakes it.
+        if app.is_some_and(|r| {
+            matches!((r.get("phase"), r.get("open")), (Some("stable"), Some("t")) | (Some("asleep"), _))
+        }) {
             break;
         }
         tokio::time::sleep(PAUSE).await;

@@ -7,10 +7,11 @@ use quorate_integration::{binaries, harness};
 
 const INSTALL: &str = "sudo apt-get install -y ./quorate_*.deb";
 const DEBIAN_LICENCE: &str = "/usr/share/doc/quorate/copyright";
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "/etc/needrestart/conf.d/quorate.conf",
     "/usr/bin/quorate",
     "/usr/lib/firewalld/services/quorate-peer.xml",
+    "/usr/lib/systemd/system/quorate-users@.service",
     "/usr/lib/systemd/system/quorate.service",
     "/usr/share/bash-completion/completions/quorate",
     "/usr/share/fish/vendor_completions.d/quorate.fish",
@@ -51,6 +52,34 @@ fn packages_leave_the_daemon_and_its_data_to_the_operator() {
 
         remove(machine).await?;
         rpm(site).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_node_that_runs_out_of_system_users_has_more_made() {
+    with_machines(&["n1"], async |site| {
+        let machine = site.machine("n1")?;
+        machine.put_package(&packages::build("deb", 1, &site.scratch()).await?).await?;
+        machine.run(INSTALL).await?;
+        let all_but_two =
+            r"sudo sed -i -E '/^quorate-([3-9]|[0-9]{2,}):/d' /etc/passwd /etc/group /etc/*shadow";
+        machine.run(&format!("{all_but_two}; ! getent passwd quorate-3")).await?;
+        machine.run("sudo quorate init --copies 1 && sudo systemctl enable --now quorate").await?;
+        wait_members(machine, &["n1"]).await?;
+        for server in ["a", "b", "c", "d"] {
+            machine
+                .run(&format!(
+                    "sudo quorate admin \"CREATE SERVER {server} ADMIN owner PASSWORD 'change-me'\""
+                ))
+                .await?;
+            machine.run(&format!("sudo quorate admin --wait 'CREATE DATABASE {server}.app'")).await?;
+        }
+        let owners = machine
+            .run("sudo find /var/lib/quorate -path '*/replicas/*/data' -prune -printf '%u\\n' | sort -u")
+            .await?;
+        ensure!(owners.lines().filter(|user| user.starts_with("quorate-")).count() == 4, "{owners}");
+        Ok(())
     });
 }
 

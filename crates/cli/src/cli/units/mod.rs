@@ -24,9 +24,10 @@ const MAX_FAULTS: usize = 20;
 #[derive(Args)]
 pub struct PlanArgs {
     /// The unit's file.
+    #[arg(index = 1)]
     file: Option<PathBuf>,
     /// Values of its parameters. With --tenants, they stand for empty cells.
-    #[arg(value_name = "NAME=VALUE")]
+    #[arg(index = 2, value_name = "NAME=VALUE")]
     values: Vec<String>,
     /// A table with a row for each instance and a column for each parameter, as a spreadsheet saves it.
     #[arg(long, value_name = "CSV", requires = "file")]

@@ -35,11 +35,15 @@ pub async fn run(client: &Client, instance: &UnitInstance, goal: &DatabaseGoal) 
     if !applied.contains_key(DATA) {
         run.once(DATA, "", &scripts.data).await?;
     }
-    if !goal.connect.is_empty() {
-        let roles = Vec::from_iter(goal.connect.iter().map(|role| identifier(role))).join(", ");
+    for (verb, preposition, roles) in [("GRANT", "TO", &goal.connect), ("REVOKE", "FROM", &goal.barred)] {
+        let Some(roles) =
+            roles.iter().map(|role| identifier(role)).reduce(|all, next| format!("{all}, {next}"))
+        else {
+            continue;
+        };
         client
             .batch_execute(&format!(
-                "GRANT CONNECT, TEMPORARY ON DATABASE {} TO {roles}",
+                "{verb} CONNECT, TEMPORARY ON DATABASE {} {preposition} {roles}",
                 identifier(&goal.name)
             ))
             .await?;
