@@ -255,12 +255,12 @@ pub enum DatabaseChange {
     },
     /// Switching -> Asleep, once the primary has stopped. Since 0.9, like the next.
     Sleep {
-        offer: crate::sleep::SleepOffer,
+        offer: crate::replication::sleep_records::SleepOffer,
         now_ms: u64,
     },
     /// Asleep -> Waking.
     Wake {
-        cause: crate::sleep::WakeCause,
+        cause: crate::replication::sleep_records::WakeCause,
         now_ms: u64,
     },
 }

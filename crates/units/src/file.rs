@@ -23,7 +23,7 @@ pub(crate) struct UnitFile {
     pub parameters: BTreeMap<String, ParameterEntry>,
     pub server: ServerEntry,
     #[serde(default)]
-    pub database: BTreeMap<String, DatabaseEntry>,
+    pub database: BTreeMap<String, DatabaseSection>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -58,7 +58,7 @@ pub(crate) struct RoleEntry {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct DatabaseEntry {
+pub(crate) struct DatabaseSection {
     pub settings: TypedSettings,
     pub connect: Option<Vec<String>>,
     pub migrations: Option<String>,
@@ -69,14 +69,14 @@ pub(crate) struct DatabaseEntry {
 
 /// A unit's file, with the SQL files that it names.
 #[derive(Debug)]
-pub struct Unit {
+pub struct DeploymentUnit {
     pub(crate) file: UnitFile,
     pub(crate) patterns: BTreeMap<String, Regex>,
     pub(crate) scripts: BTreeMap<String, Arc<DatabaseScripts>>,
 }
 
-impl Unit {
-    pub fn load(path: &Path) -> Result<Unit, UnitError> {
+impl DeploymentUnit {
+    pub fn load(path: &Path) -> Result<DeploymentUnit, UnitError> {
         let (text, fault) = (read(path)?, |why: String| UnitError::in_file(path, why));
         let file: UnitFile = toml::from_str(&text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
@@ -126,7 +126,7 @@ impl Unit {
         if scripts.is_empty() {
             return Err(fault("a unit needs a database; hint: add a line [database.app]".to_owned()));
         }
-        Ok(Unit { file, patterns, scripts })
+        Ok(DeploymentUnit { file, patterns, scripts })
     }
 
     pub fn parameters(&self) -> Vec<&str> {

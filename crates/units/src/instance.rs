@@ -1,6 +1,6 @@
 //! One instance of a unit: the file with a tenant's values put in.
 
-use crate::file::{RoleEntry, TypedSettings, Unit};
+use crate::file::{DeploymentUnit, RoleEntry, TypedSettings};
 use crate::{DatabaseScripts, UnitError};
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::settings::{self, GEO, Setting, SettingGroup, SettingScope, UNIT_PURPOSE};
@@ -115,7 +115,7 @@ fn goals(
     Ok(goals)
 }
 
-impl Unit {
+impl DeploymentUnit {
     pub fn instance(&self, given: &Values, normalize: Normalize<'_>) -> Result<UnitInstance, UnitError> {
         self.fill_in(given, normalize).map_err(UnitError)
     }

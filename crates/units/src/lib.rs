@@ -13,7 +13,7 @@ pub mod tenant_list;
 mod tests;
 pub mod text;
 
-pub use file::Unit;
+pub use file::DeploymentUnit;
 pub use instance::{DatabaseGoal, UnitInstance};
 pub use plan::{UnitStep, plan, plan_removal};
 pub use scripts::{DatabaseScripts, ScriptFile};

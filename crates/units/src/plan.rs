@@ -3,7 +3,7 @@
 use crate::instance::{DatabaseGoal, SettingGoal, UnitInstance};
 use crate::script::identifier;
 use crate::scripts::digest;
-use crate::state::{InstanceState, Properties, value};
+use crate::state::{InstanceState, StateProperties, value};
 use crate::{ScriptFile, UnitError};
 use quorate_model::roles::MEMBER_OF;
 use quorate_model::settings::{GEO, UNIT, UNIT_PENDING, UNIT_SCRIPTS, UNIT_VERSION};
@@ -67,7 +67,7 @@ fn list<'a>(goals: impl IntoIterator<Item = &'a SettingGoal>) -> Option<String> 
 fn alter<'a>(
     owner: &str,
     goals: impl Iterator<Item = &'a SettingGoal>,
-    has: Option<&Properties>,
+    has: Option<&StateProperties>,
 ) -> Vec<UnitStep> {
     let (alone, together): (Vec<_>, Vec<_>) =
         goals.filter(|goal| value(has, &goal.name) != goal.shown).partition(|goal| goal.is_alone);
@@ -97,7 +97,7 @@ impl DatabaseGoal {
         )
     }
 
-    fn scripts_step(&self, has: Option<&Properties>) -> Option<UnitStep> {
+    fn scripts_step(&self, has: Option<&StateProperties>) -> Option<UnitStep> {
         let (history, label, scripts) =
             (value(has, ".history"), value(has, UNIT_SCRIPTS.name), &self.scripts);
         if label == self.label(history) {
@@ -189,7 +189,7 @@ fn role_steps(instance: &UnitInstance, state: &InstanceState, database: &str) ->
     [early, late]
 }
 
-fn drop_database(server: &str, name: &str, has: &Properties) -> UnitStep {
+fn drop_database(server: &str, name: &str, has: &StateProperties) -> UnitStep {
     match value(Some(has), ".phase") {
         "dropping" => UnitStep::Await(name.to_owned()),
         _ => UnitStep::Drop(Box::new(UnitStep::Admin(format!(

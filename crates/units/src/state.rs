@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 /// A server's, a role's or a database's.
-pub(crate) type Properties = BTreeMap<String, String>;
+pub(crate) type StateProperties = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InstanceState {
     /// Empty if it does not exist.
-    pub(crate) server: Properties,
-    pub(crate) roles: BTreeMap<String, Properties>,
-    pub(crate) databases: BTreeMap<String, Properties>,
+    pub(crate) server: StateProperties,
+    pub(crate) roles: BTreeMap<String, StateProperties>,
+    pub(crate) databases: BTreeMap<String, StateProperties>,
 }
 
-pub(crate) fn value<'a>(of: Option<&'a Properties>, name: &str) -> &'a str {
+pub(crate) fn value<'a>(of: Option<&'a StateProperties>, name: &str) -> &'a str {
     of.and_then(|properties| properties.get(name)).map_or("", String::as_str)
 }
 

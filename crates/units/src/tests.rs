@@ -4,7 +4,7 @@ use crate::script::{literal, split};
 use crate::scripts::order;
 use crate::tenant_list::parse;
 use crate::text::decode;
-use crate::{InstanceState, ScriptFile, Unit, UnitInstance, UnitStep, plan, plan_removal};
+use crate::{DeploymentUnit, InstanceState, ScriptFile, UnitInstance, UnitStep, plan, plan_removal};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,8 @@ fn values(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 fn example(given: &[(&str, &str)]) -> Result<UnitInstance, String> {
     let unit =
-        Unit::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/shop/shop.toml")).unwrap();
+        DeploymentUnit::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/shop/shop.toml"))
+            .unwrap();
     unit.instance(&values(given), &|_, typed| Ok(typed.to_owned())).map_err(|error| error.0)
 }
 

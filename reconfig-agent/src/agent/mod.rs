@@ -42,8 +42,8 @@ pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
 pub use pulse::ReplicaPulse;
 pub use quorate_clock::BootTime;
+pub use replica::SleepReadiness;
 pub use restored::mark_all_restored;
-pub use sleep::SleepReadiness;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};

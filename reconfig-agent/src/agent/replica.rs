@@ -2,13 +2,13 @@
 
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
-use crate::agent::sleep::SleepReadiness;
 use crate::decide::replay_lag::ReplayMeter;
 use crate::decide::{OperationAttempt, OrderError};
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_clock::BootTime;
+use quorate_model::sleep::SleepOffer;
 use quorate_model::{
     CapacityGoal, CopyProgress, DatabaseId, Epoch, Lsn, Position, ReplicaId, ReplicaReport, RunState,
     Wraparound,
@@ -63,6 +63,19 @@ pub struct LocalState {
     pub is_gone: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SleepReadiness {
+    #[default]
+    NotDue,
+    KeptAwake(String),
+    /// In this term, for as long as the gate has these [uses](super::GateControl::uses).
+    Ready {
+        term: Epoch,
+        uses: u64,
+        offer: SleepOffer,
+    },
 }
 
 /// What a replica remembers of a change. If the daemon restarts, the steps are repeated.

@@ -1,8 +1,7 @@
 //! Samples this node's replicas and pushes their reports to the coordinator.
 
 use super::Agent;
-use super::replica::LocalReplica;
-use super::sleep::SleepReadiness;
+use super::replica::{LocalReplica, SleepReadiness};
 use crate::decide::replay_lag::{ReplayLag, ReplayMeter};
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};

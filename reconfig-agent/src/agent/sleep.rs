@@ -4,7 +4,7 @@ use super::Agent;
 use super::fencing::may_wake_as_primary;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
-use super::replica::LocalReplica;
+use super::replica::{LocalReplica, SleepReadiness};
 use crate::decide::order::STILL_OPEN;
 use crate::decide::{OrderError, OrderReply};
 use parking_lot::Mutex;
@@ -24,19 +24,6 @@ const MAP_WAIT: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const ASLEEP: &str = "its database sleeps";
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum SleepReadiness {
-    #[default]
-    NotDue,
-    KeptAwake(String),
-    /// In this term, for as long as the gate has these [uses](super::GateControl::uses).
-    Ready {
-        term: Epoch,
-        uses: u64,
-        offer: SleepOffer,
-    },
-}
 
 #[derive(Default)]
 pub(super) struct Sleepers {

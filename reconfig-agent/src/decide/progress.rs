@@ -4,6 +4,9 @@ use super::order::{Fenced, OrderError, OrderKind, OrderReply, PromoteReply};
 use quorate_model::{Epoch, Lsn, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The reason of the election that ends a sleep.
+pub const WAKE: &str = "it was asleep";
+
 /// Why a reconfiguration was begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Trigger {
@@ -20,7 +23,7 @@ pub struct Trigger {
 
 impl Trigger {
     pub fn is_wake(&self) -> bool {
-        self.reason == super::sleep::WAKE
+        self.reason == WAKE
     }
 
     /// A trigger without detection time, for a primary that may be healthy.

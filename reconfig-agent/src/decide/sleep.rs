@@ -7,14 +7,11 @@ use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, order};
 use super::loss::{is_abandoned, is_down};
 use super::order::{OrderAction, OrderKind};
-use super::progress::{TermProgress, Trigger};
+use super::progress::{TermProgress, Trigger, WAKE};
 use super::view::ClusterView;
 use quorate_model::sleep::WakeCause;
 use quorate_model::{Database, DatabaseChange, ReplicaId, ReplicaState};
 use std::collections::BTreeSet;
-
-/// The reason of the election that ends a sleep.
-pub const WAKE: &str = "it was asleep";
 
 fn propose(change: DatabaseChange) -> Decision {
     Decision::Propose { change, note: EventDraft::Nothing }

@@ -6,7 +6,8 @@ use crate::facts::FactKey;
 use crate::promises::MEMORY_FACT;
 use crate::settings::{AWAKE_MEMORY, MEMORY, SCRUB_INTERVAL, SLEEP_AFTER};
 use crate::{Command, Database, DatabaseChange, Lsn, NodeId, PartitionMap, Phase, SettingOwner, parameters};
-use serde::{Deserialize, Serialize};
+
+pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
 
 /// Database facts that keep the last [`SleepOffer`].
 pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::new("sleep.signature");
@@ -32,27 +33,6 @@ pub const ROUTINE_MS: u64 = 90_000;
 const WAKE_LIMIT_MS: u64 = 10_000;
 /// What an awake replica counts for, unless its database has `memory`.
 const REPLICA_BYTES: u64 = 64 << 20;
-
-/// From a primary that is idle, and whose roles and commits are in the map and the archive.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SleepOffer {
-    /// The [`PartitionMap::server_signature`] that it has followed.
-    pub signature: u64,
-    /// Every acknowledged commit is before it.
-    pub end: Lsn,
-    pub size_bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WakeCause {
-    /// A client, or `WAKE DATABASE`. After the other causes it sleeps again as soon as it can.
-    Use,
-    /// Work that an operator waits for.
-    Order,
-    Repair,
-    /// For vacuum, the scrub and the archive's retention.
-    Routine,
-}
 
 impl PartitionMap {
     /// Changes with the server's roles and list of databases, which each of its databases follows.

@@ -10,5 +10,6 @@ pub mod operation;
 pub mod position;
 pub mod relation;
 pub mod report;
+pub mod sleep_records;
 
 pub use database_table::DatabaseTable;

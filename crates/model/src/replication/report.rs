@@ -65,7 +65,7 @@ pub struct ReplicaDetails {
     pub is_stranded: bool,
     /// Of a primary that is ready to sleep.
     #[serde(skip_serializing_if = "is_default")]
-    pub sleep_offer: Option<crate::sleep::SleepOffer>,
+    pub sleep_offer: Option<crate::replication::sleep_records::SleepOffer>,
     /// Of one that is due to sleep, and cannot.
     #[serde(skip_serializing_if = "is_default")]
     pub kept_awake_by: Option<String>,

@@ -49,8 +49,18 @@ impl StepFailure {
 /// Of the command's own statements. Another run may have been first, or an operation may have to end.
 impl From<tokio_postgres::Error> for StepFailure {
     fn from(error: tokio_postgres::Error) -> StepFailure {
-        let races = ["42710", "42P04", "42P06", "42P07", "23505", "55000", "55006", "3D000", "XX000"];
-        let may_pass = is_transient(&error) || error.code().is_some_and(|code| races.contains(&code.code()));
+        let races = [
+            SqlState::DUPLICATE_OBJECT,
+            SqlState::DUPLICATE_DATABASE,
+            SqlState::DUPLICATE_SCHEMA,
+            SqlState::DUPLICATE_TABLE,
+            SqlState::UNIQUE_VIOLATION,
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            SqlState::OBJECT_IN_USE,
+            SqlState::INVALID_CATALOG_NAME,
+            SqlState::INTERNAL_ERROR,
+        ];
+        let may_pass = is_transient(&error) || error.code().is_some_and(|code| races.contains(code));
         StepFailure { error: described(&error, "", None), may_pass }
     }
 }

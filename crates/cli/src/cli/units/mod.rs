@@ -2,6 +2,7 @@
 
 mod failure;
 mod passwords;
+mod replies;
 mod scripts;
 mod waves;
 mod worker;
@@ -13,7 +14,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use passwords::PasswordBook;
 use quorate_admin::language::setting::{shown, stored};
-use quorate_units::{Unit, UnitError, UnitInstance, UnitStep, tenant_list};
+use quorate_units::{DeploymentUnit, UnitError, UnitInstance, UnitStep, tenant_list};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use worker::{UnitGoal, UnitWorker};
@@ -75,7 +76,7 @@ fn refuse_if_any(faults: Vec<String>) -> anyhow::Result<()> {
 
 fn instances(args: &PlanArgs) -> anyhow::Result<Vec<UnitInstance>> {
     let (unit, mut given) =
-        (Unit::load(args.file.as_deref().context("no unit was named")?)?, BTreeMap::new());
+        (DeploymentUnit::load(args.file.as_deref().context("no unit was named")?)?, BTreeMap::new());
     for value in &args.values {
         let usage = || {
             exit::with(

@@ -4,7 +4,7 @@
 //! killed, and a second run waits at that row.
 
 use super::failure::{StepFailure, Stepped};
-use super::worker::{cell, rows};
+use super::replies::{cell, rows};
 use anyhow::anyhow;
 use futures::SinkExt;
 use quorate_units::script::{identifier, literal};

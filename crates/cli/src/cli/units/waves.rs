@@ -29,7 +29,7 @@ pub async fn run(goals: &[UnitGoal], mut workers: Vec<UnitWorker<'_>>) -> anyhow
                 }
             }
         };
-        futures::future::join_all(workers.iter_mut().map(|worker| work(worker))).await;
+        futures::future::join_all(workers.iter_mut().map(work)).await;
     }
     let mut failures = failures.take();
     let Some(last) = failures.pop() else { return Ok(()) };

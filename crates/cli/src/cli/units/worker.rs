@@ -2,6 +2,7 @@
 
 use super::failure::{StepFailure, Stepped};
 use super::passwords::PasswordBook;
+use super::replies::{cell, rows};
 use super::scripts;
 use crate::cli::client::{AdminConnection, ClientArgs, connect_tls};
 use crate::cli::output::say;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::config::{SslMode, SslNegotiation};
-use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Client, SimpleQueryRow};
 use tokio_rustls::TlsConnector;
 
 /// Failures in a row without progress. The pause doubles, to half a minute in all.
@@ -49,17 +50,6 @@ pub struct UnitWorker<'a> {
     /// The row of `GRANT LOGIN` for the present instance, and its sessions by database.
     grant: Option<SimpleQueryRow>,
     sessions: BTreeMap<String, Client>,
-}
-
-pub fn rows(messages: Vec<SimpleQueryMessage>) -> Vec<SimpleQueryRow> {
-    messages
-        .into_iter()
-        .filter_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None })
-        .collect()
-}
-
-pub fn cell<'r>(row: &'r SimpleQueryRow, column: &str) -> &'r str {
-    row.try_get(column).ok().flatten().unwrap_or_default()
 }
 
 impl<'a> UnitWorker<'a> {
