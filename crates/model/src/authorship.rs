@@ -24,7 +24,9 @@ impl Command {
             Command::Keyed { command, .. } | Command::WithEvent { command, .. } => {
                 command.objection_to(node, leads)
             }
-            Command::Batch(commands) => commands.iter().find_map(|command| command.objection_to(node, leads)),
+            Command::Batch(commands) | Command::Atomic(commands) => {
+                commands.iter().find_map(|command| command.objection_to(node, leads))
+            }
             _ => None,
         }
     }
@@ -38,8 +40,10 @@ mod tests {
     #[test]
     fn wrapping_a_command_does_not_hide_it() {
         let (me, other) = (NodeId(1), NodeId(2));
-        let wrapped =
-            |command| Command::Keyed { key: "k".into(), command: Box::new(Command::Batch(vec![command])) };
+        let wrapped = |command| {
+            let command = Box::new(Command::Batch(vec![Command::Atomic(vec![command])]));
+            Command::Keyed { key: "k".into(), command }
+        };
         let register = wrapped(Command::RegisterNode(NodeRecord::sample(me)));
         assert!(register.objection_to(me, false).is_none() && register.objection_to(other, true).is_some());
         let [operator, client, statement] = Default::default();

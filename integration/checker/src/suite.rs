@@ -32,7 +32,7 @@ pub const QUICK_MODELS: [&str; 7] =
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum BoundSize {
-    /// Part of `make test-all`: a minute and a half on two idle cores.
+    /// Part of `make test-all`: a few minutes on two cores.
     Small,
     /// A quarter of an hour.
     Medium,

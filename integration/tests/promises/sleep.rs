@@ -184,7 +184,14 @@ fn it_is_restored_scrubbed_and_moved() {
                 admin.wait_operation(&operation, HEAL_LIMIT).await?;
             }
         }
-        asleep(cluster, &admin).await?;
+        let replaced = asleep(cluster, &admin).await?.replicas.remove(1);
+        admin.rows(&format!("REBUILD REPLICA demo.app ON {}", replaced.node)).await?;
+        wait::until("a new replica", HEAL_LIMIT, async || {
+            let replicas = asleep(cluster, &admin).await?.replicas;
+            let is_new = replicas.len() == 3 && replicas.iter().all(|new| new.replica != replaced.replica);
+            Ok(if is_new { Ok(()) } else { Err(replicas) })
+        })
+        .await?;
         admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
         admin.run_operation("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
         expect_value(&port, "SELECT count(*) FROM kept", "2").await
@@ -215,6 +222,40 @@ fn memory_bounds_how_many_are_awake() {
         cluster.stop_demo().await?;
         cluster.start_demo().await?;
         expect_value(&port.with_database("b"), "SELECT current_database()", "b").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
+    with_cluster(three_nodes(), async |cluster| {
+        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+        admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
+        let busy = port.with_database("busy").session().await?;
+        busy.run("BEGIN").await?;
+        admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
+        asleep(cluster, &admin).await?;
+        let release = async {
+            admin.until_row("SHOW STATUS", &[("detail", "raise awake_memory")], HEAL_LIMIT).await?;
+            let (_, page) = http_get(cluster.nodes()[0].http, "/metrics").await?;
+            ensure!(page.contains("quorate_database_open{server=\"demo\",database=\"app\"} 0"), "{page}");
+            admin.until_row("SHOW INTERRUPTIONS DATABASE demo.app", &[("cause", "wake")], HEAL_LIMIT).await?;
+            busy.run("COMMIT").await
+        };
+        tokio::try_join!(expect_value(&port, "SELECT 1", "1"), release).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn it_wakes_by_itself_when_its_scrub_is_due() {
+    with_cluster(three_nodes(), async |cluster| {
+        let admin = cluster.admin().await?;
+        admin.rows(SOON).await?;
+        asleep(cluster, &admin).await?;
+        admin.rows("ALTER CLUSTER SET (scrub_interval = '5s', scrub_rate = '1MB/s')").await?;
+        admin.until_row("SHOW DATABASES", &[("phase", "stable")], HEAL_LIMIT).await?;
+        admin.until_row("SHOW REPLICAS", &[("progress", "scrub")], HEAL_LIMIT).await.map(drop)
     });
 }
 

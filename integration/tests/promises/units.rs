@@ -173,15 +173,17 @@ fn each_migration_takes_effect_once_whatever_is_killed() {
                     format!("INSERT INTO runs VALUES ({n}); SELECT pg_sleep(0.2);"),
                 )?;
             }
-            let (passwords, mut kills) = (example.folder.join("passwords.csv"), 0);
+            let (passwords, mut kills, mut primaries) = (example.folder.join("passwords.csv"), 0, 0);
             let apply = format!("apply --passwords {}", passwords.display());
             let (admin, names) = (cluster.admin().await?, ["shop-acme", "shop-bakery", "shop-cycles"]);
             // The limit kills the command.
-            while !example
-                .run_within(&apply, Duration::from_millis(random.random_range(50..2_000)))
-                .await
-                .is_ok_and(|output| output.success)
-            {
+            loop {
+                match example.run_within(&apply, Duration::from_millis(random.random_range(50..2_000))).await
+                {
+                    Ok(output) if output.success => break,
+                    Ok(output) => anyhow::bail!("a run has failed by itself: {output:?}"),
+                    Err(error) => ensure!(error.is::<tokio::time::error::Elapsed>(), error),
+                }
                 kills += 1;
                 ensure!(kills < 200, "{:?}", example.run(&apply).await);
                 let replicas = admin.replicas().await?;
@@ -190,9 +192,10 @@ fn each_migration_takes_effect_once_whatever_is_killed() {
                 });
                 if let Some(primary) = primary.filter(|_| kills % 4 == 0) {
                     nemesis::kill_postmaster(primary)?;
+                    primaries += 1;
                 }
             }
-            ensure!(kills >= 4, "only {kills} runs were killed");
+            ensure!(primaries > 0, "{kills} runs were killed, but no primary");
             example.expect_empty_plan().await?;
 
             // Two runs at once.

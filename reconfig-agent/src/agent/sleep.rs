@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::{SleepOffer, WakeCause};
 use quorate_model::{Command, Database, DatabaseId, Epoch, PartitionMap, ReplicaId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -29,6 +29,7 @@ const ASLEEP: &str = "its database sleeps";
 pub(super) struct Sleepers {
     wanted: Mutex<BTreeMap<DatabaseId, WakeCause>>,
     is_wanted: Notify,
+    awaited: Mutex<BTreeSet<DatabaseId>>,
     faults: Mutex<Vec<(DatabaseId, ReplicaId, &'static str)>>,
 }
 
@@ -56,7 +57,13 @@ impl Agent {
         if wanted.get(&database) != Some(&WakeCause::Use) {
             wanted.insert(database, cause);
         }
+        self.0.sleepers.awaited.lock().extend((cause == WakeCause::Use).then_some(database));
         self.0.sleepers.is_wanted.notify_one();
+    }
+
+    /// The databases whose wake a client has asked for since the last call.
+    pub fn take_awaited(&self) -> BTreeSet<DatabaseId> {
+        std::mem::take(&mut self.0.sleepers.awaited.lock())
     }
 
     /// Thousands of clients that wait cost one entry at a time.

@@ -46,7 +46,10 @@ const INTERRUPTION_COLUMNS: &[Column] = &[
     text("began", "ISO 8601 in UTC."),
     text("ended", "Likewise. NULL while it lasts."),
     float("duration_s", "Its length, so far."),
-    text("cause", "failover, switchover, no voter, disk, nodes stopped, quorum lost or forced recovery."),
+    text(
+        "cause",
+        "failover, switchover, no voter, disk, nodes stopped, quorum lost, forced recovery or wake.",
+    ),
     text("reason", "The reason of its election while `SHOW EVENTS` has it, or NULL."),
 ];
 

@@ -118,6 +118,7 @@ impl PartitionMap {
             return Err(CommandError::Stale { database: id, expected: version, found });
         }
         let sleep_facts = self.sleep_facts(&next, &change)?;
+        let slept_ms = if let DatabaseChange::Sleep { now_ms, .. } = change { Some(now_ms) } else { None };
         let mut applied = CommandResult::Version(version + 1);
         if let DatabaseChange::AllocateReplica { node } = change {
             self.check_takes_replicas(node)?;
@@ -141,6 +142,9 @@ impl PartitionMap {
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
         if !sleep_facts.is_empty() {
             self.set_database_facts(id, sleep_facts)?;
+        }
+        if let Some(now_ms) = slept_ms {
+            self.availability.end(&next, now_ms);
         }
         if next.epoch.data_loss > self.database(id)?.epoch.data_loss {
             self.distrust_password(id);

@@ -22,6 +22,8 @@ pub enum InterruptionCause {
     QuorumLost,
     /// Read-only, until there is a second copy.
     ForcedRecovery,
+    /// It sleeps, and clients have waited for it in vain. Since 0.9.
+    Wake,
 }
 
 impl InterruptionCause {
@@ -34,6 +36,7 @@ impl InterruptionCause {
             Self::NodesStopped => "nodes stopped",
             Self::QuorumLost => "quorum lost",
             Self::ForcedRecovery => "forced recovery",
+            Self::Wake => "wake",
         }
     }
 
@@ -135,6 +138,13 @@ impl InterruptionLog {
         }
         if self.kept.len() > MAX_INTERRUPTIONS {
             self.total_oldest();
+        }
+    }
+
+    /// Ends the interruption that is open, if there is one.
+    pub fn end(&mut self, at_ms: u64) {
+        if let Some(open) = self.kept.last().copied().filter(|last| last.until_ms.is_none()) {
+            self.record(Interruption { until_ms: Some(open.end_ms(at_ms)), ..open });
         }
     }
 

@@ -101,6 +101,10 @@ impl Availability {
         let known = self.databases.get(&database.id).map_or(&empty, Arc::as_ref);
         let mut log = known.clone();
         log.record(report);
+        // A database that sleeps has no primary to report the end.
+        if database.is_asleep() {
+            log.end(report.from_ms);
+        }
         (log != *known).then_some(log)
     }
 
@@ -117,6 +121,13 @@ impl Availability {
     pub(crate) fn record(&mut self, database: &Database, report: Interruption) {
         if let Some(log) = self.changed_log(database, report) {
             self.databases.insert(database.id, Arc::new(log));
+        }
+    }
+
+    /// For a database that falls asleep before its primary's last report has arrived.
+    pub(crate) fn end(&mut self, database: &Database, now_ms: u64) {
+        if let Some(open) = self.ongoing(database.id) {
+            self.record(database, Interruption { until_ms: Some(open.end_ms(now_ms)), ..open });
         }
     }
 

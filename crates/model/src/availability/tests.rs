@@ -102,6 +102,25 @@ fn nothing_is_stored_or_counted_before_measuring_begins() {
 }
 
 #[test]
+fn no_interruption_stays_open_while_a_database_sleeps() {
+    let mut map = cluster();
+    measure(&mut map, AvailabilityCommand::Begin { now_ms: 0 });
+    let Database { id, current, .. } = create(&mut map, "app", 0);
+    measure(&mut map, AvailabilityCommand::Record(vec![(id, begun(100, NoVoter))]));
+    let offer = crate::sleep::SleepOffer { signature: 0, end: crate::Lsn(0), size_bytes: 0 };
+    for change in [
+        DatabaseChange::Switch { coordinator: NodeId(1), to: Some(current.primary) },
+        DatabaseChange::Sleep { offer, now_ms: 500 },
+    ] {
+        map.apply(Command::Reconfigure { database: id, version: map.databases[&id].version, change })
+            .unwrap();
+    }
+    let late = [begun(700, Failover), ended(1_000, 20_000, Wake)];
+    measure(&mut map, AvailabilityCommand::Record(late.map(|report| (id, report)).into()));
+    assert_eq!(map.availability.interruptions(id), [ended(100, 500, NoVoter), late[1]]);
+}
+
+#[test]
 fn a_server_keeps_the_months_of_a_dropped_database() {
     let (mut map, new_year) = (cluster(), month("2027-01").start_ms());
     measure(&mut map, AvailabilityCommand::Begin { now_ms: 0 });

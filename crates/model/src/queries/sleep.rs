@@ -30,7 +30,7 @@ const WEEK_MS: u64 = 7 * 86_400_000;
 /// Autovacuum visits each database of an instance within a minute.
 pub const ROUTINE_MS: u64 = 90_000;
 /// A longer wake counts as an outage.
-const WAKE_LIMIT_MS: u64 = 10_000;
+pub const WAKE_LIMIT_MS: u64 = 10_000;
 /// What an awake replica counts for, unless its database has `memory`.
 const REPLICA_BYTES: u64 = 64 << 20;
 

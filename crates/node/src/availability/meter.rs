@@ -2,6 +2,7 @@
 
 use super::observation::Observation;
 use quorate_model::availability::{Interruption, InterruptionCause};
+use quorate_model::sleep::WAKE_LIMIT_MS;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +19,14 @@ pub type InterruptionReport = (DatabaseId, Interruption);
 pub struct Meter {
     me: NodeId,
     witnesses: BTreeMap<DatabaseId, Witness>,
+    waits: BTreeMap<DatabaseId, WakeWait>,
+}
+
+/// This node's clients have asked for the wake of a database, again and again.
+struct WakeWait {
+    since_ms: u64,
+    last_ms: u64,
+    reported_ms: u64,
 }
 
 /// What this node knows of one database.
@@ -46,7 +55,11 @@ impl Meter {
     pub fn resume(me: NodeId, map: &PartitionMap, last_ran_ms: u64) -> Meter {
         let stopped = || Witness { good_ms: Some(last_ran_ms), was_stopped: true, ..Witness::default() };
         let own = map.databases.on_node(me).filter(|database| is_member(me, database));
-        Meter { me, witnesses: own.map(|database| (database.id, stopped())).collect() }
+        Meter {
+            me,
+            witnesses: own.map(|database| (database.id, stopped())).collect(),
+            waits: BTreeMap::new(),
+        }
     }
 
     pub fn sample(
@@ -71,6 +84,30 @@ impl Meter {
             }
             database.replicas_on(self.me).next().is_some() && !database.is_asleep()
                 || !witness.untold.is_empty()
+        });
+    }
+
+    /// A database that sleeps has no process to watch. Whatever keeps it from waking, its clients' nodes notice.
+    pub fn sample_waits(
+        &mut self,
+        map: &PartitionMap,
+        awaited: impl IntoIterator<Item = DatabaseId>,
+        now_ms: u64,
+    ) {
+        for id in awaited {
+            let begun = WakeWait { since_ms: now_ms, last_ms: now_ms, reported_ms: now_ms };
+            self.waits.entry(id).or_insert(begun).last_ms = now_ms;
+        }
+        self.waits.retain(|id, wait| {
+            let lasts = now_ms < wait.last_ms + WAKE_LIMIT_MS
+                && map.databases.get(id).is_some_and(Database::is_asleep);
+            let counted_from_ms = if lasts { wait.reported_ms } else { wait.since_ms };
+            if wait.last_ms >= counted_from_ms + WAKE_LIMIT_MS {
+                let (from_ms, until_ms, cause) = (wait.since_ms, Some(wait.last_ms), InterruptionCause::Wake);
+                self.witnesses.entry(*id).or_default().push(Interruption { from_ms, until_ms, cause });
+                wait.reported_ms = wait.last_ms;
+            }
+            lasts
         });
     }
 
@@ -119,7 +156,10 @@ impl Witness {
             (self.good_ms, self.was_stopped) = (None, false);
         }
         match observation {
-            Observation::Creating => *self = Witness { is_new: true, ..Witness::default() },
+            Observation::Creating => {
+                *self =
+                    Witness { is_new: true, untold: std::mem::take(&mut self.untold), ..Witness::default() }
+            }
             Observation::Blocked(cause) => self.interrupt(cause, now_ms),
             Observation::Writable => {
                 if self.writable_since_ms.is_none() {

@@ -90,9 +90,10 @@ impl Measurement {
             let (known, pulses) = (changes.borrow_and_update().clone(), agent.pulses());
             let (now, now_ms) = (boot_now(), unix_ms());
             let was_suspended = millis_between(std::mem::replace(&mut sampled_at, now), now) > SUSPENDED_MS;
+            self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
             self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
                 // Like one that is being created, it opens without having been interrupted.
-                if known.is_dormant(database, now_ms) {
+                if database.is_asleep() || known.is_dormant(database, now_ms) {
                     return observation::Observation::Creating;
                 }
                 let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));

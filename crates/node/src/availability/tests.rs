@@ -131,6 +131,21 @@ fn a_voters_restart_or_deafness_and_a_creation_are_no_interruptions() {
 }
 
 #[test]
+fn sleep_counts_while_clients_wait_for_its_end_in_vain() {
+    let mut world = World::new();
+    let asleep = Database { phase: Phase::Asleep, ..world.map.databases[&world.app].clone() };
+    world.map.databases.insert(world.app, asleep);
+    let mut entry = world.start(4, 0);
+    for second in 0..120 {
+        let waits = matches!(second, 0..=5 | 30..=55 | 60..=62 | 90..=104);
+        entry.sample_waits(&world.map, waits.then_some(world.app), second * 1_000);
+        entry.sample(&world.map, std::iter::empty(), second * 1_000, false, |_| Observation::Creating);
+    }
+    let counted = [(30_000, Some(62_000), Wake), (90_000, Some(104_000), Wake)];
+    assert_eq!(world.tell(&mut entry, 120_000), counted);
+}
+
+#[test]
 fn reports_that_wait_are_bounded_and_lose_no_time() {
     let world = World::new();
     let mut primary = world.start(1, 0);

@@ -27,6 +27,8 @@ const MAX_ROUNDS: u32 = 4;
 /// A login may wait for a wake or a failover.
 const LOGIN_LIMIT: Duration = Duration::from_secs(60);
 const LONG_STEP: Duration = Duration::from_secs(20);
+const AWAIT_PAUSE: Duration = Duration::from_millis(500);
+const AWAIT_LIMIT: Duration = Duration::from_secs(600);
 
 pub enum UnitGoal {
     Instance(Box<UnitInstance>),
@@ -87,7 +89,7 @@ impl<'a> UnitWorker<'a> {
     }
 
     pub async fn reach(&mut self, goal: &UnitGoal) -> anyhow::Result<()> {
-        let (mut failures, mut rounds, mut fewest) = (0, 0, usize::MAX);
+        let (mut failures, mut rounds, mut fewest, mut waited) = (0, 0, usize::MAX, Duration::ZERO);
         loop {
             let mut planned = Vec::new();
             let outcome = self.round(goal, &mut planned).await;
@@ -97,7 +99,14 @@ impl<'a> UnitWorker<'a> {
             }
             match outcome {
                 Ok(()) if planned.is_empty() => return Ok(()),
-                Ok(()) if planned.iter().any(|step| matches!(step, UnitStep::Await(_))) => {}
+                Ok(()) if planned.iter().any(|step| matches!(step, UnitStep::Await(_))) => {
+                    waited += AWAIT_PAUSE;
+                    anyhow::ensure!(
+                        waited < AWAIT_LIMIT,
+                        "a creation or a drop does not end; hint: see `quorate operations`, and then run this again"
+                    );
+                    sleep(AWAIT_PAUSE).await;
+                }
                 Ok(()) if rounds == MAX_ROUNDS => {
                     anyhow::bail!(
                         "these steps have no lasting effect: {}",
@@ -124,9 +133,7 @@ impl<'a> UnitWorker<'a> {
             UnitGoal::Removal(server) => quorate_units::plan_removal(server, &state)?,
         };
         for step in planned.iter() {
-            // The map limits the operation's time.
             if let UnitStep::Await(_) = step {
-                sleep(2 * FIRST_PAUSE).await;
                 break;
             }
             let mut work = std::pin::pin!(self.take(goal, step));
