@@ -61,6 +61,12 @@ else
 	@echo; exec $(or $(QUORATE_BIN),$(QUORATE)) demo $(ARGS)
 endif
 
+.PHONY: screenshot
+screenshot: ## the README's picture of the console, taken of a demo that has lost a node
+	@scripts/setup --browser
+	$(CARGO) build --workspace --bin quorate
+	$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/browser/bin/python -B integration/console/screenshot.py $(CARGO_TARGET_DIR)/debug/quorate docs/console.png
+
 up: ## five nodes in containers; prints how to connect (ARGS=--offline: never ask a registry)
 	@docker/make-image $(ARGS)
 	@docker/up

@@ -70,14 +70,31 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::
 
 /// A GET of `http://127.0.0.1:port/path`: status and body.
 pub async fn http_get(port: u16, path: &str) -> anyhow::Result<(u16, String)> {
+    http(port, &format!("GET {path}"), &[], "").await.map(|answer| (answer.status, answer.body))
+}
+
+#[derive(Debug)]
+pub struct HttpAnswer {
+    pub status: u16,
+    pub head: String,
+    pub body: String,
+}
+
+/// `request` is the method and the path. Version 1.0 keeps the answer from coming in chunks.
+pub async fn http(port: u16, request: &str, headers: &[&str], body: &str) -> anyhow::Result<HttpAnswer> {
     use tokio::io::AsyncReadExt;
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
+    let host = (!headers.iter().any(|line| line.starts_with("Host:"))).then_some("Host: 127.0.0.1");
+    let headers = String::from_iter(headers.iter().copied().chain(host).flat_map(|line| [line, "\r\n"]));
+    stream
+        .write_all(
+            format!("{request} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes(),
+        )
+        .await?;
     let mut answer = Vec::new();
-    tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await??;
+    tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut answer)).await??;
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").context("no end of the headers")?;
     let status = head.split(' ').nth(1).and_then(|s| s.parse().ok()).context("no status")?;
-    Ok((status, body.to_owned()))
+    Ok(HttpAnswer { status, head: head.to_owned(), body: body.to_owned() })
 }

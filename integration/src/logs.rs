@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// Lines of each log that are shown.
 const TAIL_LINES: usize = 30;
+/// Beyond that, the instances' logs are only kept.
+const MANY_LOGS: usize = 100;
 /// How deep logs are looked for: `DIR/n1/replicas/r7/data/log/postgresql.log` and a little more.
 const DEPTH: usize = 8;
 /// Directories of PostgreSQL with very many files and no logs.
@@ -40,8 +42,9 @@ fn is_log(name: &str) -> bool {
 /// Prints where the logs are and their last lines.
 pub fn show(directory: &Path) {
     eprintln!("---- logs are under {} (kept) ----", directory.display());
-    for log in find(directory) {
-        let Ok(bytes) = std::fs::read(&log) else { continue };
+    let all = find(directory);
+    for log in all.iter().filter(|log| all.len() <= MANY_LOGS || !log.ends_with("postgres.log")) {
+        let Ok(bytes) = std::fs::read(log) else { continue };
         let tail = tail(&String::from_utf8_lossy(&bytes), TAIL_LINES);
         if !tail.is_empty() {
             eprintln!("---- {} ----\n{tail}", log.display());

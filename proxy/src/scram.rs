@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
+use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use sha2::{Digest, Sha256};
 
 pub const MECHANISM: &[u8] = b"SCRAM-SHA-256";
@@ -81,6 +82,16 @@ impl ScramVerifier {
             server_key: STANDARD.decode(server).ok()?.try_into().ok()?,
             mock: false,
         })
+    }
+
+    /// For a password that has arrived as text. It plays the client's part, which takes milliseconds.
+    pub fn accepts(self, password: &str) -> bool {
+        let mut client = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        Exchange::begin(self, client.message(), "-", ChannelBindingMode::Unbound).is_ok_and(
+            |(exchange, answer)| {
+                client.update(answer.as_bytes()).is_ok() && exchange.finish(client.message()).is_ok()
+            },
+        )
     }
 
     /// For a role without a password: always the same salt for the same role, and no password fits.
@@ -191,7 +202,6 @@ impl Exchange {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 
     fn login(verifier: ScramVerifier, password: &str) -> Result<(), ScramError> {
         login_by(verifier, password, ChannelBinding::unsupported(), ChannelBindingMode::Unbound)

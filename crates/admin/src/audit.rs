@@ -1,6 +1,6 @@
 //! Audit records: each is logged at once, and stored in the map as soon as that can be changed.
 
-use super::auth::AdminCaller;
+use super::auth::{AdminCaller, TOKEN_PREFIX};
 use super::context::AdminContext;
 use super::language::lexer::{AdminToken, Lexeme};
 use super::language::quote;
@@ -118,6 +118,11 @@ pub fn recorded_text(lexemes: &[Lexeme]) -> String {
             _ if at == 2 && is_word(0, "drop") && is_word(1, "token") && lexeme.raw.len() != 9 => {
                 "…".to_owned()
             }
+            AdminToken::Word(text) | AdminToken::Quoted(text) | AdminToken::Text(text)
+                if text.contains(TOKEN_PREFIX) =>
+            {
+                "…".to_owned()
+            }
             AdminToken::Text(_) if is_word(at.wrapping_sub(1), "password") => "'…'".to_owned(),
             AdminToken::Text(_) if is_word(at.wrapping_sub(1), "token") && is_word(1, "region") => {
                 "'…'".to_owned()
@@ -150,6 +155,7 @@ mod tests {
         let text = |statement| recorded_text(&lex(statement).unwrap());
         assert_eq!(text("alter server s Password /* was 'old' */\n 'new'"), "alter server s Password '…'");
         assert_eq!(text("RECOVERY KEY '# made today\nAGE-SECRET-KEY-1X'"), "RECOVERY KEY '…'");
+        assert_eq!(text("DROP API TOKEN quorate_api_ci_5f03"), "DROP API TOKEN …");
         assert_eq!(text("GRANT SUPERUSER ON s.d REASON 'a\nb'"), "GRANT SUPERUSER ON s.d REASON 'a b'");
         assert_eq!(
             [text("DROP TOKEN t5f03a1c9"), text("DROP TOKEN \"a-long-secret\"")],

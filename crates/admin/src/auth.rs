@@ -1,7 +1,9 @@
-//! Who may use the admin port: the login of the node's file, the operators of the map, and whoever can open the socket.
+//! Who may use the admin port: the login of the node's file, the operators and API tokens of the map, and whoever can
+//! open the socket.
 
-use quorate_model::{OperatorRole, PartitionMap};
+use quorate_model::{Extensible, OperatorRole, PartitionMap};
 use quorate_proxy::scram::ScramVerifier;
+use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +24,26 @@ pub struct AdminCaller {
     pub verifier: Option<ScramVerifier>,
     /// Of the file's login: cancelled when it gets another password.
     pub replaced: Option<CancellationToken>,
+    /// The hash of an API token, whose role is looked up for each statement.
+    pub token: Option<[u8; 32]>,
+}
+
+/// What an HTTP request proves itself with. It has no `Debug`, because of the secrets.
+pub enum HttpCredentials {
+    Password { user: String, password: String },
+    Token(String),
+}
+
+/// Lets scanners of source code recognise a token.
+pub(crate) const TOKEN_PREFIX: &str = "quorate_api_";
+
+/// A token holds its name, so that failed attempts are counted and logged by it.
+pub fn api_token(name: &str, secret: [u8; 32]) -> String {
+    format!("{TOKEN_PREFIX}{name}_{}", hex::encode(secret))
+}
+
+pub fn api_token_hash(token: &str) -> [u8; 32] {
+    Sha256::digest(token).into()
 }
 
 impl AdminLogin {
@@ -37,18 +59,46 @@ impl AdminLogin {
             || map.access.operators.get(name).and_then(|operator| ScramVerifier::parse(&operator.verifier.0));
         let verifier = (name != self.user).then(|| of_map().unwrap_or_else(mock));
         let expected = verifier.clone().unwrap_or_else(|| self.verifier.clone());
-        (AdminCaller { name: name.to_owned(), address, verifier, replaced: None }, expected)
+        (AdminCaller { name: name.to_owned(), address, verifier, replaced: None, token: None }, expected)
     }
 }
 
 impl AdminCaller {
     /// An admin who needs no password.
     pub fn trusted(name: String) -> AdminCaller {
-        AdminCaller { name, address: None, verifier: None, replaced: None }
+        AdminCaller { name, address: None, verifier: None, replaced: None, token: None }
+    }
+
+    /// The caller, and whether the token is valid. No operator's name has a space, as this one's has.
+    pub fn of_token(
+        map: &PartitionMap,
+        token: &str,
+        address: SocketAddr,
+        now_ms: u64,
+    ) -> (AdminCaller, bool) {
+        let named = token.strip_prefix(TOKEN_PREFIX).and_then(|rest| rest.rsplit_once('_'));
+        let (known, hash) =
+            (named.and_then(|(name, _)| map.api_tokens.get_key_value(name)), api_token_hash(token));
+        let is_valid = known.is_some_and(|(_, Extensible(known))| {
+            known.hash == hash && known.expires_ms.is_none_or(|end| now_ms < end)
+        });
+        let name = format!("token {}", known.map_or("?", |(name, _)| name));
+        (
+            AdminCaller { name, address: Some(address), verifier: None, replaced: None, token: Some(hash) },
+            is_valid,
+        )
     }
 
     /// `None` once the operator was dropped or has another password.
     pub fn role(&self, map: &PartitionMap) -> Option<OperatorRole> {
+        if let Some(hash) = self.token {
+            return map
+                .api_tokens
+                .values()
+                .map(|token| &token.0)
+                .find(|token| token.hash == hash)
+                .map(|token| token.role);
+        }
         if self.verifier.is_none() {
             return Some(OperatorRole::Admin)
                 .filter(|_| !self.replaced.as_ref().is_some_and(CancellationToken::is_cancelled));
@@ -84,5 +134,34 @@ pub mod tests {
         );
         assert_ne!(a.salt, other.salt);
         assert_eq!(eve.role(&map), None);
+    }
+
+    #[test]
+    fn a_token_is_valid_until_its_end_or_its_drop() {
+        let (mut map, token, address) =
+            (PartitionMap::default(), api_token("c_i", [7; 32]), ([127, 0, 0, 1], 1).into());
+        let (hash, role, created_by) = (api_token_hash(&token), OperatorRole::Viewer, String::new());
+        map.api_tokens.insert(
+            "c_i".into(),
+            Extensible(quorate_model::access::ApiToken { hash, role, expires_ms: Some(9), created_by }),
+        );
+        let attempts = [(token.as_str(), 8), (&token, 9), (&api_token("c_i", [8; 32]), 0), ("", 0)];
+        assert_eq!(
+            attempts.map(|(token, now_ms)| AdminCaller::of_token(&map, token, address, now_ms).1),
+            [true, false, false, false]
+        );
+        let (caller, _) = AdminCaller::of_token(&map, &token, address, 0);
+        assert_eq!((caller.name.as_str(), caller.role(&map)), ("token c_i", Some(role)));
+        assert_eq!(caller.role(&PartitionMap::default()), None);
+    }
+
+    #[test]
+    fn a_password_in_text_is_checked_like_one_by_scram() {
+        let accepts =
+            |user, password| admin_login().identify(&PartitionMap::default(), user, None).1.accepts(password);
+        assert_eq!(
+            [accepts("admin", "admin"), accepts("admin", "Admin"), accepts("eve", "admin")],
+            [true, false, false]
+        );
     }
 }

@@ -35,6 +35,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn propose(&self, command: Command) -> Result<CommandResult, MapError>;
     /// Returns when this node's map is as new as the leader's was at the call.
     async fn read_barrier(&self) -> Result<(), MapError>;
+    /// When a read barrier last succeeded, in Unix milliseconds. `None` if none has since the daemon's start.
+    fn confirmed_ms(&self) -> Option<u64> {
+        None
+    }
     /// Replica reports from every node that answers within a short deadline.
     async fn reports(&self) -> Vec<ReplicaReport>;
     /// Reports of the local replicas.

@@ -28,6 +28,8 @@ pub enum Inspection {
     },
     Files,
     Pauses,
+    /// Since 0.9.
+    History(DatabaseId),
 }
 
 #[async_trait::async_trait]
@@ -38,9 +40,11 @@ pub trait Inspectable: Send + Sync {
 impl Inspection {
     pub fn deadline(self) -> Duration {
         match self {
-            Inspection::Vitals | Inspection::Activity | Inspection::Pauses | Inspection::Arrivals { .. } => {
-                Duration::from_secs(1)
-            }
+            Inspection::Vitals
+            | Inspection::History(_)
+            | Inspection::Activity
+            | Inspection::Pauses
+            | Inspection::Arrivals { .. } => Duration::from_secs(1),
             Inspection::Log { .. } => Duration::from_secs(3),
             Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
         }
@@ -57,6 +61,24 @@ pub enum Inspected {
     /// Names and contents.
     Files(Vec<(String, String)>),
     Pauses(NodePauses),
+    History(NodeHistory),
+}
+
+/// One node's part of a database's last hour. Periods are counted from 1970, and those without activity are left out.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeHistory {
+    pub first: u64,
+    pub periods: Vec<(u64, PeriodActivity)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PeriodActivity {
+    pub transactions_per_s: f32,
+    pub p99_us: u32,
+    pub sessions: u32,
+    pub cpu_percent: u32,
+    pub wal_bytes_per_s: u64,
+    pub lag_bytes: u64,
 }
 
 /// The databases that are paused at a node. `None` stands for all.

@@ -4,12 +4,14 @@
 //! [`statements`]. Changes are proposals to the partition map, so the port behaves the same on every node. A
 //! tenant's password is only used to derive a verifier and is never stored.
 
+pub mod activity;
 mod audit;
 pub mod auth;
 pub mod checks;
 pub mod context;
 pub mod execute;
 pub mod fleet;
+pub mod history;
 mod identity;
 pub mod inspection;
 pub mod isolation;
@@ -20,6 +22,7 @@ mod plan_outcome;
 pub mod port;
 mod problems;
 pub mod reachability;
+pub mod readable;
 pub mod removal;
 pub mod restart;
 pub mod result;

@@ -46,7 +46,7 @@ use tokio_util::sync::CancellationToken;
 /// Works until `stop`.
 pub fn start(parts: BackupParts, stop: &CancellationToken) -> std::io::Result<Backups> {
     let node = Arc::new(BackupNode::new(parts, stop.clone())?);
-    metrics::describe();
+    metrics::register();
     node.parts.peers.register(Service::Backups, Arc::new(service::BackupService(node.clone())));
     node.parts.agent.restore_by(Arc::new(restoring::NodeRestorer(node.clone())));
     node.urgent.spawn(stop.clone().run_until_cancelled_owned(reconciler::supervise(node.clone())));

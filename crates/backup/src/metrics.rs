@@ -1,6 +1,6 @@
 //! The metrics of backups.
 
-use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{counter, gauge};
 
 /// The longest time for which a database whose primary is on this node has had commits that its archive lacks.
 const ARCHIVE_LAG: &str = "quorate_archive_lag_seconds";
@@ -9,10 +9,7 @@ const ARCHIVE_FAILURES: &str = "quorate_archive_failures_total";
 /// Stretches of log that this node has found to be lost for good.
 const ARCHIVE_GAPS: &str = "quorate_archive_gaps_total";
 
-pub fn describe() {
-    describe_gauge!(ARCHIVE_LAG, Unit::Seconds, "how far the archives of this node's primaries are behind");
-    describe_counter!(ARCHIVE_FAILURES, "attempts at backups that failed, by work");
-    describe_counter!(ARCHIVE_GAPS, "stretches of log that are lost for good");
+pub fn register() {
     // An alert on their increase must see the first.
     counter!(ARCHIVE_GAPS).increment(0);
     for work in ["log", "base", "proof", "survey", "cleanup"] {

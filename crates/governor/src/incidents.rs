@@ -1,7 +1,7 @@
 //! Tells operators when throttling begins and ends: in the log, as events and as metrics.
 
 use super::board::{Board, TenantView};
-use metrics::{counter, describe_counter, describe_gauge, gauge};
+use metrics::{counter, gauge};
 use quorate_clock::unix_ms;
 use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind};
 use quorate_partition_map::MapHandle;
@@ -28,15 +28,6 @@ const PACE: Duration = Duration::from_millis(500);
 const MAX_EVENTS: usize = 16;
 
 pub async fn record(board: Arc<Board>, map: MapHandle) {
-    describe_counter!(THROTTLED, "incidents in which a database reached a limit or was throttled");
-    describe_gauge!(
-        MODE,
-        "what a database may not do: 0 none, 1 no insert or update, 2 no writes, 3 nothing"
-    );
-    describe_gauge!(USAGE, "use of a resource over the objective's maximum");
-    describe_gauge!(WAITING, "statements that wait for their turn");
-    describe_gauge!(PRESSURE, "the machine's pressure: 0 none, 1 soft, 2 hard");
-    describe_gauge!(BUSY, "whether the node asks balancers to spare it");
     let mut known: BTreeMap<(DatabaseId, Resource), Verdict> = BTreeMap::new();
     let mut gauged = BTreeSet::new();
     let mut proposal: Option<tokio::task::JoinHandle<_>> = None;

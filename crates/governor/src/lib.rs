@@ -38,6 +38,7 @@ use quorate_model::{Feature, NodeId, PartitionMap, ReplicaId, ReplicaReport, Run
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
+use quorate_reconfig_agent::instance::Instance;
 use quorate_throttle::replay::ReplayLoad;
 use quorate_transport::Peers;
 use records::{Judged, Tenant};
@@ -89,7 +90,7 @@ pub fn start(parts: GovernorParts, stop: &CancellationToken) -> Arc<UsageMeter> 
 struct Governor {
     parts: GovernorParts,
     board: Arc<Board>,
-    watchers: BTreeMap<ReplicaId, AbortOnDropHandle<()>>,
+    watchers: BTreeMap<ReplicaId, (Instance, AbortOnDropHandle<()>)>,
 }
 
 impl Governor {
@@ -128,33 +129,38 @@ impl Governor {
         }
     }
 
-    /// Gives each local replica its objective and a watcher.
+    /// Gives each local replica that does not sleep its objective and a watcher.
     fn follow(&mut self, map: &PartitionMap) {
         let GovernorParts { node, agent, gates, .. } = &self.parts;
         let is_upgraded = map.supports(Feature::Budgets);
-        let tenants = map.databases.on_node(*node).filter_map(|database| {
-            let replica = database.replicas_on(*node).max()?;
-            let (name, objective) = (map.full_name(database), map.objective(database));
-            let is_primary = database.current.primary == replica;
-            Some(Tenant {
-                database: database.id,
-                server: database.server,
-                replica,
-                name,
-                objective,
-                budget: map.budget(database.server),
-                is_primary,
-                is_learner: database.learners().any(|learner| learner == replica),
-                is_upgraded,
-                replay_limit: replay_lag::limit(map, database, replica),
-            })
-        });
+        let tenants =
+            map.databases.on_node(*node).filter(|database| !database.is_asleep()).filter_map(|database| {
+                let replica = database.replicas_on(*node).max()?;
+                let (name, objective) = (map.full_name(database), map.objective(database));
+                let is_primary = database.current.primary == replica;
+                Some(Tenant {
+                    database: database.id,
+                    server: database.server,
+                    replica,
+                    name,
+                    objective,
+                    budget: map.budget(database.server),
+                    is_primary,
+                    is_learner: database.learners().any(|learner| learner == replica),
+                    is_upgraded,
+                    replay_limit: replay_lag::limit(map, database, replica),
+                })
+            });
         let tenants: Vec<Tenant> = tenants.collect();
         // One tenant alone can always reach its maximum.
         let largest = tenants.iter().filter_map(|tenant| tenant.objective.get(Term::ActiveStatements)).max();
         let places = (self.board.millicores * PLACES_PER_CORE / 1_000).max(largest.unwrap_or(0));
         gates.workers.set_places(places.try_into().unwrap_or(u32::MAX));
-        self.watchers.retain(|replica, _| tenants.iter().any(|tenant| tenant.replica == *replica));
+        // A replica that has slept has a new instance.
+        self.watchers.retain(|replica, (watched, _)| {
+            tenants.iter().any(|tenant| tenant.replica == *replica)
+                && agent.instance(*replica).is_some_and(|instance| instance.is_same(watched))
+        });
         self.board.set_tenants(map.name_of(*node), tenants);
         for instance in agent.instances() {
             if self
@@ -163,11 +169,8 @@ impl Governor {
                 .is_some_and(|tenant| tenant.replica == instance.replica())
             {
                 self.watchers.entry(instance.replica()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(watcher::run(
-                        Arc::clone(&self.board),
-                        agent.clone(),
-                        instance,
-                    )))
+                    let watching = watcher::run(Arc::clone(&self.board), agent.clone(), instance.clone());
+                    (instance, AbortOnDropHandle::new(tokio::spawn(watching)))
                 });
             }
         }

@@ -7,7 +7,7 @@ use quorate_model::{Command, DatabaseId, Feature, ReplicaId, ServerId};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::SessionControl;
 use quorate_throttle::Resource;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -98,14 +98,18 @@ impl UsageMeter {
             ];
             totals.extend(counters.map(|(counter, total)| ((database, None, counter), total)));
         }
+        let sampled = BTreeSet::from_iter(totals.iter().filter_map(|((_, replica, _), _)| *replica));
         for (key @ (database, _, counter), total) in totals {
             let before = samples.totals.insert(key, total).filter(|before| *before <= total);
             amounts.push((database, counter, total - before.unwrap_or(0)));
         }
+        // A replica's counters begin again at its wake.
         samples.totals.retain(|(database, replica, _), _| {
-            map.databases
-                .get(database)
-                .is_some_and(|of| replica.is_none_or(|replica| of.replicas.contains_key(&replica)))
+            map.databases.get(database).is_some_and(|of| {
+                replica.is_none_or(|replica| {
+                    of.replicas.contains_key(&replica) && (!of.is_asleep() || sampled.contains(&replica))
+                })
+            })
         });
         for (database, counter, amount) in amounts.into_iter().filter(|(.., amount)| *amount > 0) {
             let Some(server) = map.databases.get(&database).and_then(|of| map.servers.get(&of.server)) else {

@@ -1,6 +1,6 @@
 //! Who may come in: operators and the record of their orders, rules for TLS, and passwords that have changed. Since 0.7.
 
-use crate::{DatabaseId, NodeId, OperationId, ServerId};
+use crate::{DatabaseId, Extensible, NodeId, OperationId, ServerId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -9,6 +9,7 @@ use std::fmt;
 pub use {AccessState as AccessBook, AuditOutcome as OrderOutcome, AuditRecord as OrderRecord};
 
 pub const MAX_OPERATORS: usize = 256;
+pub const MAX_API_TOKENS: usize = 256;
 /// Orders that are kept, beside the events.
 pub const MAX_AUDIT_RECORDS: usize = 512;
 /// Those among them that anybody may give, so that a viewer cannot push the others out.
@@ -43,9 +44,21 @@ pub struct Operator {
     pub verifier: Verifier,
 }
 
+/// A program's login at the HTTP API. Since 0.9.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApiToken {
+    /// SHA-256 of the token, which is too random to be guessed from it.
+    pub hash: [u8; 32],
+    pub role: OperatorRole,
+    pub expires_ms: Option<u64>,
+    pub created_by: String,
+}
+
 /// Each may do what the ones before it may.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OperatorRole {
+    #[default]
     Viewer,
     Operator,
     Admin,
@@ -180,4 +193,9 @@ pub enum AccessCommand {
         database: DatabaseId,
         verifier: Verifier,
     },
+    CreateApiToken {
+        name: String,
+        token: Extensible<ApiToken>,
+    },
+    DropApiToken(String),
 }

@@ -64,6 +64,7 @@ pub struct PartitionMap {
     pub backups: BackupState,
     pub usage: UsageHistory,
     pub regions: CopyOnWrite<Regions>,
+    pub api_tokens: CopyOnWrite<BTreeMap<String, crate::Extensible<crate::access::ApiToken>>>,
 }
 
 impl PartitionMap {

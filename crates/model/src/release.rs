@@ -53,6 +53,8 @@ features! {
     Sleep: 0, 9, replayed: false;
     /// Deployment units, and a server that is created with settings.
     Units: 0, 9, replayed: false;
+    /// Tokens for the HTTP API.
+    ApiTokens: 0, 9, replayed: false;
 }
 
 /// The part of a version that determines protocol support.

@@ -108,8 +108,6 @@ pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<
 
 /// Updates the readiness until it is dropped. Call it just after the map was read.
 pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
-    metrics::describe_gauge!(MAP_CONFIRMED, "time since a majority last confirmed the partition map");
-    metrics::describe_gauge!(MAP_LEADER, "whether this node leads the partition map");
     let mut confirmed = Instant::now();
     readiness.send_replace(Readiness::Serving);
     let mut ticks = interval(CHECK_INTERVAL);

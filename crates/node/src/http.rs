@@ -1,7 +1,8 @@
-//! The HTTP port: health and metrics. It has no authentication, so it is read-only and shows no secrets.
+//! The HTTP port. Health and metrics need no login, so they show no secrets. The console and the API check their own.
 
 mod client;
 mod limits;
+mod tls;
 
 pub use client::get;
 
@@ -14,7 +15,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing;
-use limits::LimitedListener;
+use limits::{LimitedListener, PeerInfo};
+use quorate_console::ConsoleSlot;
 use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+const FOR_PROMETHEUS: [(header::HeaderName, &str); 1] =
+    [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
 const MAX_CONNECTIONS: usize = 128;
 /// How long a connection may stay open without completing a request.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -37,6 +41,8 @@ pub struct HealthPage {
     pub metrics: Arc<MetricsPage>,
     pub watchdog: Arc<Watchdog>,
     pub geo: Arc<std::sync::OnceLock<quorate_geo::Geo>>,
+    pub console: ConsoleSlot,
+    pub tls: tls::CertificateSlot,
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
@@ -46,8 +52,12 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
         .route("/owner/{server}", routing::get(owner))
         .route("/livez", routing::get(livez))
         .route("/metrics", routing::get(metrics))
-        .with_state(health);
-    let listener = LimitedListener::new(listener, MAX_CONNECTIONS, IDLE_LIMIT);
+        .route("/metrics/postgres", routing::get(postgres_metrics))
+        .with_state(health.clone())
+        .merge(quorate_console::router(health.console))
+        .layer(axum::middleware::map_request(PeerInfo::pass_on))
+        .into_make_service_with_connect_info::<PeerInfo>();
+    let listener = LimitedListener::new(listener, MAX_CONNECTIONS, IDLE_LIMIT, health.tls);
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await {
         tracing::warn!(%error, "the http port ended");
     }
@@ -55,7 +65,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained, busy or stuck) 503 and why; with warnings of its disks and certificate\n/owner/S  200 while this node is ready and its region owns the server S, else 503\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained, busy or stuck) 503 and why; with warnings of its disks and certificate\n/owner/S  200 while this node is ready and its region owns the server S, else 503\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n/metrics/postgres  the same for PostgreSQL's statistics\n/console  the web console\n/api/v1/openapi.json  describes the HTTP API\n",
         crate::VERSION,
         health.node
     )
@@ -121,6 +131,10 @@ async fn livez(State(health): State<HealthPage>) -> Response {
 }
 
 async fn metrics(State(health): State<HealthPage>) -> Response {
-    let headers = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (headers, health.metrics.render()).into_response()
+    (FOR_PROMETHEUS, health.metrics.render()).into_response()
+}
+
+async fn postgres_metrics(State(health): State<HealthPage>) -> Response {
+    let Some(databases) = health.metrics.databases.get() else { return (FOR_PROMETHEUS, "").into_response() };
+    (FOR_PROMETHEUS, databases.render_postgres().await).into_response()
 }

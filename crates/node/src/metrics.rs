@@ -6,17 +6,17 @@
 mod databases;
 mod exposition;
 mod operations;
+mod postgres;
 
 pub use databases::{DATABASE_SERIES, DatabaseMetrics};
+pub use postgres::POSTGRES_SERIES;
 
 use crate::admin::AdminContext;
 use crate::availability::gauges::AvailabilityGauges;
 use crate::governor::machine;
-use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use metrics::{counter, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use quorate_model::{Event, EventKind, NodeId, PartitionMap, RunState};
-use quorate_proxy::LOST_ANSWERS;
-use quorate_proxy::door::LOGINS;
 use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -71,6 +71,9 @@ impl MetricsPage {
 const FAILOVER_BUCKETS: &[f64] =
     &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.0, 5.0, 10.0, 30.0];
 
+/// It is generated from the constants of all crates, and so gives every metric its help text.
+const REFERENCE: &str = include_str!("../../../docs/reference/metrics.md");
+
 /// How often gauges are set.
 const OBSERVE: Duration = Duration::from_secs(5);
 
@@ -82,24 +85,15 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     let handle = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Full(FAILOVER_SECONDS.to_owned()), FAILOVER_BUCKETS)?
         .install_recorder()?;
-    describe_histogram!(FAILOVER_SECONDS, Unit::Seconds, "how long each phase of a reconfiguration took");
-    describe_counter!(RECONFIGURATIONS, "reconfigurations whose new primary is on this node");
-    describe_counter!(LOST_ANSWERS, "statements whose answers were lost with their primary, by outcome");
-    describe_counter!(LOGINS, "passwords that were checked, by port and result");
-    describe_gauge!(NODE_INFO, "this node and its version");
-    describe_gauge!(REPLICAS, "replicas on this node, by role");
-    describe_gauge!(DATABASES, "databases of the cluster, by phase");
-    describe_gauge!(OPERATIONS_RUNNING, "operations of the cluster that have not ended");
-    describe_gauge!(NODES, "nodes of the cluster, by state");
-    describe_gauge!(REPLICA_STATES, "replicas on this node, by state");
-    describe_gauge!(DISK_FREE, Unit::Bytes, "free space of each disk that this node uses");
-    describe_gauge!(DISK_TOTAL, Unit::Bytes, "size of each disk that this node uses");
-    describe_gauge!(MAP_FAILED, "whether this node's copy of the partition map cannot be written");
-    describe_gauge!(CERTIFICATE_END, Unit::Seconds, "when this node's certificate expires, in Unix time");
-    describe_gauge!(DISK_FREE_RATIO, "free share of each disk that this node uses");
-    describe_gauge!(SHM_FREE_RATIO, "free share of /dev/shm");
-    describe_gauge!(PRESSURE_RATIO, "share of the time in which some process waited for a resource");
-    operations::describe();
+    for row in REFERENCE.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")) {
+        let [name, kind, _, meaning] = Vec::from_iter(row.splitn(4, " | "))[..] else { continue };
+        let (name, help) = (name.trim_end_matches('`'), meaning.replace('`', "").into());
+        metrics::with_recorder(|recorder| match kind {
+            "counter" => recorder.describe_counter(name.into(), None, help),
+            "gauge" => recorder.describe_gauge(name.into(), None, help),
+            _ => recorder.describe_histogram(name.into(), None, help),
+        });
+    }
     Ok(handle)
 }
 
@@ -217,5 +211,17 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
 }
 
 /// Every phase, so that a gauge goes back to zero when the last database has left it.
-const PHASES: [&str; 8] =
-    ["creating", "stable", "joint", "electing", "promoting", "switching", "quorum lost", "dropping"];
+const PHASES: [&str; 12] = [
+    "creating",
+    "stable",
+    "joint",
+    "electing",
+    "promoting",
+    "switching",
+    "quorum lost",
+    "dropping",
+    "following",
+    "handing over",
+    "asleep",
+    "waking",
+];

@@ -14,6 +14,7 @@ mod certificates;
 mod cold_start;
 mod commit;
 mod confirm;
+mod console;
 mod containers;
 mod coordinator_loss;
 mod cut_node;

@@ -59,6 +59,7 @@ async fn monitor(cluster: &Cluster, admin: &AdminClient) -> anyhow::Result<()> {
     {
         admin.rows(&format!("SHOW {subject}")).await?;
     }
+    ensure!(admin.rows("SHOW SERVER demo").await?[0].number::<u64>("storage_bytes")? > Some(0));
     admin.rows("CHECK CLUSTER").await?;
     admin.until_row("SHOW PARAMETERS", &[("state", "asleep")], HEAL_LIMIT).await?;
     let failover = admin.rows("EXPLAIN FAILOVER demo.app").await?;
@@ -243,6 +244,23 @@ fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
             busy.run("COMMIT").await
         };
         tokio::try_join!(expect_value(&port, "SELECT 1", "1"), release).map(drop)
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn its_limits_hold_after_a_wake() {
+    with_cluster(three_nodes(), async |cluster| {
+        let admin = cluster.admin().await?;
+        admin.rows("ALTER DATABASE demo.app SET (transaction_age = '1s', sleep_after = '1s')").await?;
+        asleep(cluster, &admin).await?;
+        let session = cluster.nodes()[0].app().session().await?;
+        expect_sqlstate(
+            session.client.batch_execute("SELECT pg_sleep(30)").await,
+            "53400",
+            "a long transaction",
+        )
+        .map(drop)
     });
 }
 

@@ -15,6 +15,7 @@ use quorate_clock::boot_now;
 use quorate_model::{ServerId, SqlError, TlsRule};
 use quorate_throttle::{LoginAttempt, LoginPace};
 use quorate_transport::places::origin;
+use std::net::IpAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -50,26 +51,7 @@ impl Door {
         let proof =
             visitor.in_time(exchange(client, verifier, visitor.channel.end_point.as_deref(), rule)).await?;
         let role = role.chars().take(quorate_model::map::MAX_NAME).collect::<String>();
-        let attempt = LoginAttempt { address: visitor.ip().map(origin), server, role: role.clone() };
-        let pace = self.failures.lock().judge(attempt, proof.is_some(), Duration::from_nanos(boot_now()));
-        let result = match (pace, &proof) {
-            (LoginPace::Refuse, _) => "refused",
-            (_, None) => "failed",
-            (_, Some(_)) => "ok",
-        };
-        counter!(LOGINS, "port" => self.port, "result" => result).increment(1);
-        if result != "ok" {
-            self.has_failures.notify_one();
-        }
-        let LoginPace::After(pause) = pace else {
-            let error = SqlError::limit_reached(format!(
-                "too many logins as \"{role}\" have failed from this address"
-            ))
-            .fatal();
-            return Err(error
-                .hint("Stop the clients there that have a wrong password, and retry after 10 seconds.")
-                .into());
-        };
+        let pause = self.record_login(visitor.ip(), server, &role, proof.is_some())?;
         if !pause.is_zero() {
             visitor.while_placed(tokio::time::sleep(pause).map(Ok)).await?;
         }
@@ -83,6 +65,37 @@ impl Door {
             return Err(SqlError { hint: hint.map(str::to_owned), ..error }.into());
         };
         visitor.while_placed(ask(client, SASL_FINAL, proof.as_bytes())).await
+    }
+
+    /// Counts an attempt, and returns the pause before its answer.
+    pub fn record_login(
+        &self,
+        address: Option<IpAddr>,
+        server: Option<ServerId>,
+        role: &str,
+        is_right: bool,
+    ) -> Result<Duration, SqlError> {
+        let attempt = LoginAttempt { address: address.map(origin), server, role: role.to_owned() };
+        let pace = self.failures.lock().judge(attempt, is_right, Duration::from_nanos(boot_now()));
+        let result = match (pace, is_right) {
+            (LoginPace::Refuse, _) => "refused",
+            (_, false) => "failed",
+            (_, true) => "ok",
+        };
+        counter!(LOGINS, "port" => self.port, "result" => result).increment(1);
+        if result != "ok" {
+            self.has_failures.notify_one();
+        }
+        let LoginPace::After(pause) = pace else {
+            let error = SqlError::limit_reached(format!(
+                "too many logins as \"{role}\" have failed from this address"
+            ))
+            .fatal();
+            return Err(
+                error.hint("Stop the clients there that have a wrong password, and retry after 10 seconds.")
+            );
+        };
+        Ok(pause)
     }
 }
 

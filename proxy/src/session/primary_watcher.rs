@@ -211,7 +211,7 @@ impl<'a> PrimaryWatcher<'a> {
                 "Connect to a node of the other region; see SHOW GEO on the admin port."
             }
             "asleep" => {
-                "A wake needs a majority of the nodes, and room in awake_memory; see SHOW STATUS and SHOW DATABASES on the admin port."
+                "A wake needs a majority of the nodes, room in awake_memory, and its turn; see SHOW STATUS and SHOW DATABASES on the admin port."
             }
             "quorum lost" => {
                 "Too many of its replicas are lost; see SHOW REPLICAS on the admin port, and bring their nodes back."

@@ -33,6 +33,7 @@ mod sleep;
 #[cfg(test)]
 mod tests;
 mod upkeep;
+mod wake_queue;
 
 pub use building::Restorer;
 pub use disk::{DiskMonitor, MonitoredDirectory};

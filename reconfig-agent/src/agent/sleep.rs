@@ -5,13 +5,14 @@ use super::fencing::may_wake_as_primary;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::{LocalReplica, SleepReadiness};
+use super::wake_queue::WakeQueue;
 use crate::decide::order::STILL_OPEN;
 use crate::decide::{OrderError, OrderReply};
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::{SleepOffer, WakeCause};
 use quorate_model::{Command, Database, DatabaseId, Epoch, PartitionMap, ReplicaId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -21,13 +22,13 @@ use tokio::time::{sleep, timeout};
 const DRAIN: Duration = Duration::from_secs(1);
 /// For this node's map to catch up with an order.
 const MAP_WAIT: Duration = Duration::from_secs(2);
-const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+const WAKE_PAUSE: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const ASLEEP: &str = "its database sleeps";
 
 #[derive(Default)]
 pub(super) struct Sleepers {
-    wanted: Mutex<BTreeMap<DatabaseId, WakeCause>>,
+    wanted: Mutex<WakeQueue>,
     is_wanted: Notify,
     awaited: Mutex<BTreeSet<DatabaseId>>,
     faults: Mutex<Vec<(DatabaseId, ReplicaId, &'static str)>>,
@@ -53,10 +54,7 @@ impl Agent {
 
     /// Does nothing unless the database sleeps. The caller repeats it for as long as that is so.
     pub fn request_wake(&self, database: DatabaseId, cause: WakeCause) {
-        let mut wanted = self.0.sleepers.wanted.lock();
-        if wanted.get(&database) != Some(&WakeCause::Use) {
-            wanted.insert(database, cause);
-        }
+        self.0.sleepers.wanted.lock().request(database, cause, unix_ms());
         self.0.sleepers.awaited.lock().extend((cause == WakeCause::Use).then_some(database));
         self.0.sleepers.is_wanted.notify_one();
     }
@@ -68,14 +66,14 @@ impl Agent {
 
     /// Thousands of clients that wait cost one entry at a time.
     pub(super) async fn propose_wakes(self) {
+        let at_once = std::thread::available_parallelism().map_or(1, usize::from).max(2);
         loop {
             self.0.sleepers.is_wanted.notified().await;
-            let (map, wanted) = (self.map(), std::mem::take(&mut *self.0.sleepers.wanted.lock()));
-            let wake = |(id, cause)| map.wake(map.databases.get(&id)?, cause, unix_ms());
-            let commands = Vec::from_iter(wanted.into_iter().filter_map(wake));
-            if !commands.is_empty() && self.0.map.propose(Command::Batch(commands)).await.is_err() {
-                sleep(REFUSED_PAUSE).await;
+            let commands = self.0.sleepers.wanted.lock().due(&self.map(), at_once, unix_ms());
+            if !commands.is_empty() {
+                let _ = self.0.map.propose(Command::Batch(commands)).await;
             }
+            sleep(WAKE_PAUSE).await;
         }
     }
 

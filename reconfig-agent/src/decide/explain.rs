@@ -264,6 +264,6 @@ fn why(
             Err(format!("it is {} bytes behind {other}", far.lsn.since(position.lsn)))
         }
         Some((other, _)) if other != replica => Err(format!("as far as {other}, which comes first")),
-        _ => Ok("it is the most advanced of a fence set that covers".to_owned()),
+        _ => Ok("enough replicas answer, and none of them has more WAL".to_owned()),
     }
 }

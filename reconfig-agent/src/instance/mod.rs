@@ -60,6 +60,7 @@ mod slots;
 mod spawn;
 mod stall;
 mod start_turns;
+pub mod statistics;
 mod sync_names;
 mod takeover;
 mod tenant_users;

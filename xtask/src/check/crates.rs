@@ -35,10 +35,11 @@ const LAYERS: &[(&str, &str)] = &[
         "admin",
         "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo",
     ),
+    ("console", "model admin"),
     (
         "node",
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
-        config control governor geo admin pg-files recorded",
+        config control governor geo admin console pg-files recorded",
     ),
     (
         "quorate",
@@ -68,7 +69,8 @@ const CONFINED: &[(&str, &str)] = &[
     ("object_store", "archive"),
     ("age", "archive"),
     ("pgwire", "admin quorate"),
-    ("axum", "node"),
+    ("axum", "console node"),
+    ("maud", "console"),
     ("clap", "quorate integration programs checker sim fleet-sim"),
     ("stateright", "checker"),
     ("anyhow", "config control admin node quorate integration programs sim fleet-sim xtask"),

@@ -22,7 +22,8 @@ use std::time::Instant;
 const FIXED_SEED: u64 = 1;
 const REGRESSION_SEEDS: &str = "integration/regression-seeds.txt";
 const SETUP_QUICK: &[&str] = &["--quick"];
-const SETUP_FULL: &[&str] = &["--drivers", "--majors", "--containers", "--fuzz", "--regress", "--minio"];
+const SETUP_FULL: &[&str] =
+    &["--drivers", "--majors", "--containers", "--fuzz", "--regress", "--minio", "--browser"];
 
 /// `make test`
 pub fn quick() -> anyhow::Result<()> {

@@ -45,25 +45,41 @@ impl<'a> TokenCursor<'a> {
         if self.accept(keyword) { Ok(()) } else { Err(self.unexpected(&[keyword])) }
     }
 
-    /// A name: an unquoted word or a quoted one.
+    fn peek_bound(&self) -> Option<&'a String> {
+        match self.peek()? {
+            Lexeme { token: AdminToken::Text(text), is_bound: true, .. } => Some(text),
+            _ => None,
+        }
+    }
+
+    /// A name: an unquoted word, a quoted one, or a parameter.
     pub fn name(&mut self, what: &str) -> Result<String, SqlError> {
         let name = match self.peek().map(|l| &l.token) {
             Some(AdminToken::Word(name) | AdminToken::Quoted(name)) => name.clone(),
-            _ => return Err(self.expected(what)),
+            _ => self.peek_bound().cloned().ok_or_else(|| self.expected(what))?,
         };
         self.skip();
         Ok(name)
     }
 
-    pub fn database(&mut self) -> Result<DatabaseName, SqlError> {
-        let server = self.name("a database as server.database")?;
-        if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol('.')) {
-            let hint = format!("A database is named with its server, as in SERVER.{server}");
-            return Err(self.expected("\".\" and the database's name").hint(hint));
+    /// `s` or `s.d`. One parameter may hold both names.
+    pub fn server_or_database(&mut self, what: &str) -> Result<(String, Option<String>), SqlError> {
+        if let Some((server, database)) = self.peek_bound().and_then(|whole| whole.split_once('.')) {
+            self.skip();
+            return Ok((server.to_owned(), Some(database.to_owned())));
         }
-        self.skip();
-        let database = self.name("the database's name")?;
-        Ok(DatabaseName { server, database })
+        let server = self.name(what)?;
+        Ok((server, self.symbol('.').is_ok().then(|| self.name("the database's name")).transpose()?))
+    }
+
+    pub fn database(&mut self) -> Result<DatabaseName, SqlError> {
+        match self.server_or_database("a database as server.database")? {
+            (server, Some(database)) => Ok(DatabaseName { server, database }),
+            (server, None) => {
+                let hint = format!("A database is named with its server, as in SERVER.{server}");
+                Err(self.expected("\".\" and the database's name").hint(hint))
+            }
+        }
     }
 
     pub fn text(&mut self, what: &str) -> Result<String, SqlError> {

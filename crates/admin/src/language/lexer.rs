@@ -5,6 +5,7 @@ use quorate_model::SqlError;
 
 /// Longest query text the admin port reads, in bytes.
 pub const MAX_QUERY_BYTES: usize = 64 * 1024;
+const MAX_BOUND_BYTES: usize = 4 * MAX_QUERY_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminToken {
@@ -25,6 +26,39 @@ pub struct Lexeme {
     pub at: usize,
     /// The source text, for error messages. Empty for strings, which may be passwords.
     pub raw: String,
+    /// The value of a parameter. Its text may stand for a name too, but never for a keyword.
+    pub is_bound: bool,
+}
+
+/// Replaces `$1`, `$2`, … with these tokens. Each must be used.
+pub fn bind(lexemes: Vec<Lexeme>, values: &[AdminToken]) -> Result<Vec<Lexeme>, SqlError> {
+    let (mut bound, mut is_used) = (Vec::<Lexeme>::new(), vec![false; values.len()]);
+    let mut bytes = 0;
+    for lexeme in lexemes {
+        let dollar =
+            bound.last_mut().filter(|last| last.token == AdminToken::Symbol('$') && last.at + 1 == lexeme.at);
+        let (Some(dollar), AdminToken::Number(number)) = (dollar, &lexeme.token) else {
+            bound.push(lexeme);
+            continue;
+        };
+        let index = (*number as usize).wrapping_sub(1);
+        let missing = || SqlError::syntax(format!("there is no parameter ${number}")).at(dollar.at);
+        dollar.token = values.get(index).cloned().ok_or_else(missing)?;
+        bytes += if let AdminToken::Text(text) = &dollar.token { text.len() } else { 0 };
+        if bytes > MAX_BOUND_BYTES {
+            return Err(SqlError::too_large(format!(
+                "a statement's parameters have at most {MAX_BOUND_BYTES} bytes, counted at each use"
+            )));
+        }
+        dollar.raw =
+            if let AdminToken::Number(value) = dollar.token { value.to_string() } else { String::new() };
+        (dollar.is_bound, is_used[index]) = (true, true);
+    }
+    match is_used.iter().position(|is_used| !is_used) {
+        Some(index) => Err(SqlError::syntax(format!("the statement does not use parameter ${}", index + 1))
+            .hint("Write it without quotes, as in PASSWORD $1.")),
+        None => Ok(bound),
+    }
 }
 
 /// Reads a whole query text; `;` comes out as a symbol.
@@ -107,7 +141,7 @@ impl Lexer<'_> {
             AdminToken::Text(_) => String::new(),
             _ => self.chars[start..self.next].iter().collect(),
         };
-        Ok(Lexeme { token, at: start + 1, raw })
+        Ok(Lexeme { token, at: start + 1, raw, is_bound: false })
     }
 
     fn quoted(&mut self, quote: char, unterminated: &str) -> Result<String, SqlError> {

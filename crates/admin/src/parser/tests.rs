@@ -98,3 +98,41 @@ fn only_what_changes_nothing_is_a_viewers() {
         assert_eq!((permission.role, permission.is_audited), (role, is_audited), "{statement}");
     }
 }
+
+proptest::proptest! {
+    #[test]
+    fn a_parameter_is_one_name_or_one_text(typed in "[a-c'\";$1 /*-]{1,12}|password|nowait") {
+        use crate::language::quote;
+        let meaning = |parsed: ParsedStatement| format!("{:?}", parsed.statement);
+        let (name, text, values) = (quote::name(&typed), quote::text(&typed), [AdminToken::Text(typed)]);
+        let bound = parse_bound("SWITCHOVER DATABASE $1.$1 TO $1 KEY $1", &values).unwrap();
+        let written = parse(&format!("SWITCHOVER DATABASE {name}.{name} TO {name} KEY {text}")).unwrap().remove(0);
+        proptest::prop_assert_eq!(meaning(bound), meaning(written));
+        proptest::prop_assert!(parse_bound("DRAIN NODE n1 EMPTY $1", &values).is_err());
+    }
+}
+
+#[test]
+fn parameters_are_counted_and_a_password_is_not_recorded() {
+    let values = ["shop.app", "secret"].map(|text| AdminToken::Text(text.to_owned()));
+    let recorded =
+        |statement, count: usize| parse_bound(statement, &values[..count]).map(|parsed| parsed.text).ok();
+    assert_eq!(recorded("ALTER SERVER $1 PASSWORD $2", 2).unwrap(), "ALTER SERVER 'shop.app' PASSWORD '…'");
+    assert!(recorded("WAKE DATABASE $1", 1).is_some());
+    let chosen = parse_bound("SHOW SESSIONS OF $1", &values[..1]).unwrap().statement;
+    assert_eq!(
+        format!("{chosen:?}"),
+        format!("{:?}", parse("SHOW SESSIONS OF shop.app").unwrap()[0].statement)
+    );
+    let repeated = parse_bound(&"$1,".repeat(1_000), &[AdminToken::Text("x".repeat(1_000))]);
+    assert_eq!(repeated.unwrap_err().code, SqlError::TOO_LARGE);
+    for wrong in [
+        "WAKE DATABASE $0",
+        "WAKE DATABASE $2",
+        "WAKE DATABASE $ 1",
+        "SHOW NODES",
+        "WAKE DATABASE $1; SHOW NODES",
+    ] {
+        assert_eq!(recorded(wrong, 1), None, "{wrong}");
+    }
+}

@@ -2,10 +2,11 @@
 //! only connections that have passed it.
 
 use super::session::AdminSessions;
-use crate::auth::{AdminCaller, AdminLogin};
+use crate::auth::{AdminCaller, AdminLogin, HttpCredentials, TOKEN_PREFIX};
 use crate::context::AdminContext;
 use crate::execute::Executor;
 use crate::identity::{DATABASE, PGBOUNCER_DATABASE};
+use crate::statements::passwords::MAX_PASSWORD_BYTES;
 use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
 use quorate_proxy::codec::startup::Startup;
@@ -41,6 +42,8 @@ pub struct AdminServer {
     operators: Arc<Semaphore>,
     of_file: Arc<Semaphore>,
     of_socket: Arc<Semaphore>,
+    /// Passwords of HTTP requests are hashed one at a time, so that strangers can take one processor at most.
+    hashing: Arc<Semaphore>,
 }
 
 impl AdminServer {
@@ -56,7 +59,65 @@ impl AdminServer {
             operators,
             of_file,
             of_socket,
+            hashing: Arc::new(Semaphore::new(1)),
         })
+    }
+
+    pub fn context(&self) -> &dyn AdminContext {
+        self.context.as_ref()
+    }
+
+    pub fn executor(&self) -> &Executor {
+        &self.sessions.executor
+    }
+
+    pub fn tls_rule(&self) -> TlsRule {
+        let (map, of_node) = (self.context.map(), self.port.rules.tls_rule);
+        // A node that has not read the map yet does not know the cluster's rule.
+        if map.nodes.is_empty() { of_node.unwrap_or(TlsRule::Remote) } else { map.tls_rule(of_node, None) }
+    }
+
+    /// Its failures count together with those at the port.
+    pub async fn log_in_over_http(
+        &self,
+        address: SocketAddr,
+        credentials: HttpCredentials,
+    ) -> Result<AdminCaller, SqlError> {
+        let map = self.context.map();
+        let (caller, is_right, refusal) = match credentials {
+            HttpCredentials::Token(token) => {
+                let (caller, is_valid) = AdminCaller::of_token(&map, &token, address, self.context.now_ms());
+                let refusal =
+                    SqlError::wrong_password("this API token is unknown, was dropped or has expired");
+                (caller, is_valid, refusal.hint("An admin makes one with CREATE API TOKEN."))
+            }
+            HttpCredentials::Password { .. } if self.tls_rule() == TlsRule::Bound => {
+                return Err(SqlError::login_refused(
+                    "the rule tls = 'bound' asks for channel binding, which HTTP lacks",
+                )
+                .hint("Use an API token, or a node with tls.rule = \"required\" in its file."));
+            }
+            HttpCredentials::Password { user, password } => {
+                // The name is logged, and some clients send a token as one.
+                let user = if user.contains(TOKEN_PREFIX) { "…" } else { &user };
+                let user = String::from_iter(user.chars().take(quorate_model::map::MAX_NAME));
+                let (login, replaced) = self.login.borrow().clone();
+                let (caller, verifier) = login.identify(&map, &user, Some(address));
+                let turn = self.hashing.clone().acquire_owned().await;
+                let check = tokio::task::spawn_blocking(move || {
+                    let _turn = turn;
+                    // The time grows with the length.
+                    password.len() <= MAX_PASSWORD_BYTES && verifier.accepts(&password)
+                });
+                let refusal =
+                    SqlError::wrong_password(format!("password authentication failed for user \"{user}\""));
+                (AdminCaller { replaced: Some(replaced), ..caller }, check.await.unwrap_or(false), refusal)
+            }
+        };
+        let pause =
+            self.port.record_login(Some(address.ip().to_canonical()), None, &caller.name, is_right)?;
+        tokio::time::sleep(pause).await;
+        if is_right { Ok(caller) } else { Err(refusal) }
     }
 
     /// The former login's sessions end at their next statement.
@@ -131,13 +192,7 @@ impl AdminServer {
         let (caller, places) = match uid {
             Some(uid) => (AdminCaller::trusted(format!("uid {uid}")), &self.of_socket),
             None => {
-                let (map, of_node) = (self.context.map(), self.port.rules.tls_rule);
-                // A node that has not read the map yet does not know the cluster's rule.
-                let rule = if map.nodes.is_empty() {
-                    of_node.unwrap_or(TlsRule::Remote)
-                } else {
-                    map.tls_rule(of_node, None)
-                };
+                let (map, rule) = (self.context.map(), self.tls_rule());
                 visitor.check_tls(rule)?;
                 let (login, replaced) = self.login.borrow().clone();
                 let (caller, verifier) = login.identify(&map, &startup.user, visitor.address);

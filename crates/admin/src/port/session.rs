@@ -42,7 +42,7 @@ const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
 /// What the sessions of one admin port share.
 pub struct AdminSessions {
-    executor: Arc<Executor>,
+    pub executor: Arc<Executor>,
     cancels: Arc<ConnectionManager>,
     keys: RandomPidSecretKeyGenerator,
 }

@@ -24,8 +24,8 @@ pub const CAN_STOP: StatementSpec = StatementSpec {
 pub const DRAIN: StatementSpec = StatementSpec {
     words: &["DRAIN", "NODE"],
     permission: Permission::OPERATOR,
-    syntax: "DRAIN NODE node FOR RESTART | EMPTY [DEADLINE '1h'] [REASON 'why'] [NOWAIT]",
-    help: "takes the primaries or all replicas off a node, with a notice for each step",
+    syntax: "DRAIN NODE node FOR RESTART | EMPTY [DEADLINE '1h'] [REASON 'why'] [NOWAIT | DRY RUN]",
+    help: "takes the primaries or all replicas off a node, with a notice for each step. DRY RUN, which a viewer may ask for, only fails with the reasons against it",
     example: "DRAIN NODE n3 FOR RESTART DEADLINE '20m'",
     parse: parse_drain,
 };
@@ -64,7 +64,12 @@ fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, 
     });
     // It is kept with the statement, in the record of orders.
     cursor.accept("REASON").then(|| cursor.text("a reason in quotes")).transpose()?;
-    Ok(Arc::new(DrainNode { name, goal, deadline: deadline.transpose()?, waits: !cursor.accept("NOWAIT") }))
+    let waits = !cursor.accept("NOWAIT");
+    let is_dry = waits && cursor.accept("DRY");
+    if is_dry {
+        cursor.keyword("RUN")?;
+    }
+    Ok(Arc::new(DrainNode { name, goal, deadline: deadline.transpose()?, waits, is_dry }))
 }
 
 fn outcome(tag: &'static str, name: &str, sentence: String) -> StatementResult {
@@ -117,10 +122,15 @@ struct DrainNode {
     goal: DrainGoal,
     deadline: Option<Duration>,
     waits: bool,
+    is_dry: bool,
 }
 
 #[async_trait::async_trait]
 impl AdminStatement for DrainNode {
+    fn permission(&self, of_spec: Permission, _: &str) -> Permission {
+        if self.is_dry { Permission::VIEWER } else { of_spec }
+    }
+
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
@@ -132,6 +142,9 @@ impl AdminStatement for DrainNode {
         let is_repeated = map.drain_goal(node) == Some(self.goal);
         if !is_repeated {
             self.check(session, &map, node).await?;
+        }
+        if self.is_dry {
+            return Ok(outcome("DRAIN NODE", name, format!("{name} can be drained; nothing was changed")));
         }
         if !is_repeated || self.deadline.is_some() {
             let default = if self.goal == DrainGoal::Restart { HOUR } else { 24 * HOUR };

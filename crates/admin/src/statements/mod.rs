@@ -4,6 +4,7 @@
 mod report;
 
 mod alter;
+mod api_tokens;
 mod archive_settings;
 mod backups;
 mod cancel_operation;
@@ -28,7 +29,7 @@ mod objective;
 mod offers;
 mod operators;
 mod parameters;
-mod passwords;
+pub(crate) mod passwords;
 pub mod pgbouncer;
 mod rebalance;
 mod rebuild_replica;
@@ -47,6 +48,7 @@ mod show_cluster;
 mod show_databases;
 mod show_events;
 mod show_help;
+mod show_history;
 mod show_load;
 mod show_log;
 mod show_nodes;
@@ -74,6 +76,8 @@ mod upgrade;
 mod wait_operation;
 
 use super::language::cursor::TokenCursor;
+use super::language::lexer::lex;
+use super::result::Column;
 use super::statement::AdminStatement;
 use crate::permission::Permission;
 use quorate_model::SqlError;
@@ -97,6 +101,13 @@ pub struct StatementSpec {
 type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>;
 
 impl StatementSpec {
+    /// The columns of its example.
+    pub fn columns(&self) -> &'static [Column] {
+        let lexemes = lex(self.example).unwrap_or_default();
+        let mut cursor = TokenCursor::new(lexemes.get(self.words.len()..).unwrap_or_default());
+        (self.parse)(&mut cursor).map_or(&[], |statement| statement.columns())
+    }
+
     const fn for_drivers(words: &'static [&'static str], parse: Parse) -> StatementSpec {
         StatementSpec {
             words,
@@ -119,6 +130,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_status::SPEC,
     show_load::LOAD,
     show_load::ACTIVITY,
+    show_history::SPEC,
     show_settings::SETTINGS,
     show_cluster::SPEC,
     parameters::SPEC,
@@ -205,6 +217,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     operators::ALTER,
     operators::DROP,
     operators::SHOW,
+    api_tokens::CREATE,
+    api_tokens::SHOW,
+    api_tokens::DROP,
     rotate::CLUSTER_KEY,
     rotate::CA,
     tokens::CREATE,

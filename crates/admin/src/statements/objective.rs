@@ -45,8 +45,10 @@ pub async fn tell_of_budget(
     for (term, effect) in
         [(Term::Storage, "inserts and updates are refused"), (Term::Sessions, "new logins are refused")]
     {
-        let used: u64 =
-            map.databases_of(server.id).filter_map(|database| budget_use(database, term, &reports)).sum();
+        let used: u64 = map
+            .databases_of(server.id)
+            .filter_map(|database| budget_use(&map, database, term, &reports))
+            .sum();
         if budget.get(term).is_some_and(|limit| used > limit) {
             session
                 .warn(format!(

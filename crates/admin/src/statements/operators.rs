@@ -58,7 +58,7 @@ pub const DROP: StatementSpec = StatementSpec {
 pub const SHOW: StatementSpec =
     show!("OPERATORS", VIEWER, COLUMNS, show_operators, "lists who may log in to this admin port");
 
-fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, SqlError> {
+pub(super) fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, SqlError> {
     let role = OperatorRole::ALL.into_iter().find(|role| cursor.accept(role.name()));
     role.ok_or_else(|| cursor.unexpected(&OperatorRole::ALL.map(OperatorRole::name)))
 }

@@ -8,7 +8,7 @@ use quorate_model::{AccessCommand, Command, PartitionMap, SqlError, lookup};
 use std::fmt;
 use std::time::Duration;
 
-const MAX_PASSWORD_BYTES: usize = 1024;
+pub(crate) const MAX_PASSWORD_BYTES: usize = 1024;
 /// How long the statement waits for the server's databases.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Databases that a warning names.

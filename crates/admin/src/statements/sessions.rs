@@ -80,13 +80,9 @@ struct SessionChoice {
 
 impl SessionChoice {
     fn read(cursor: &mut TokenCursor<'_>) -> Result<SessionChoice, SqlError> {
-        let server = Some(cursor.name("a server, or server.database")?);
-        let database = cursor
-            .is_symbol('.')
-            .then(|| cursor.symbol('.').and_then(|()| cursor.name("the database's name")));
-        let database = database.transpose()?;
+        let (server, database) = cursor.server_or_database("a server, or server.database")?;
         let role = cursor.accept("ROLE").then(|| cursor.name("the name of a role")).transpose()?;
-        Ok(SessionChoice { id: None, server, database, role })
+        Ok(SessionChoice { id: None, server: Some(server), database, role })
     }
 
     fn filter(&self, map: &PartitionMap) -> Result<SessionFilter, SqlError> {

@@ -95,11 +95,12 @@ impl AdminStatement for ShowServer {
                     .filter(|verdict| !verdict.is_warning())
                     .map(|verdict| verdict.resource.name().to_owned()),
             );
-            row(places, |term| budget_use(database, term, &reports), throttled)
+            row(places, |term| budget_use(&map, database, term, &reports), throttled)
         };
         let mut rows = Vec::from_iter(databases.iter().map(of_database));
-        let total =
-            |term| Some(databases.iter().filter_map(|database| budget_use(database, term, &reports)).sum());
+        let total = |term| {
+            Some(databases.iter().filter_map(|database| budget_use(&map, database, term, &reports)).sum())
+        };
         rows.push(row(["(total)".into(), Null, Null], total, Null));
         rows.push(row(["(budget)".into(), Null, Null], |term| map.budget(server).get(term), Null));
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })

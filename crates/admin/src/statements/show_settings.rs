@@ -20,17 +20,15 @@ pub const SETTINGS: StatementSpec = StatementSpec {
     example: "SHOW SETTINGS OF shop.app",
     parse: |cursor| {
         let owner = match (cursor.accept("OF") || cursor.peek().is_some())
-            .then(|| cursor.name("a server, a database or TIER"))
+            .then(|| cursor.server_or_database("a server, a database or TIER"))
             .transpose()?
         {
             None => OwnerName::Cluster,
-            Some(server) if cursor.symbol('.').is_ok() => {
-                OwnerName::Database(DatabaseName { server, database: cursor.name("the database's name")? })
-            }
-            Some(word) if word == "tier" && cursor.peek().is_some() => {
+            Some((server, Some(database))) => OwnerName::Database(DatabaseName { server, database }),
+            Some((word, None)) if word == "tier" && cursor.peek().is_some() => {
                 OwnerName::Tier(cursor.name("the name of a tier")?.to_lowercase())
             }
-            Some(server) => OwnerName::Server(server),
+            Some((server, None)) => OwnerName::Server(server),
         };
         Ok(Arc::new(ShowSettings { owner, only: None }))
     },

@@ -36,6 +36,7 @@ const COLUMNS: &[Column] = &[
     int("incidents", "How many the nodes have counted since they started."),
     text("node", "The node that throttles it, or else its primary's."),
     text("incident", "The id that its clients see."),
+    text("message", "The incident in words."),
 ];
 
 async fn show_throttle(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -48,18 +49,27 @@ async fn show_throttle(session: &StatementContext) -> Result<Vec<ResultRow>, Sql
 /// Warns of the nodes that do not answer.
 pub async fn reports(session: &StatementContext, map: &PartitionMap) -> BTreeMap<NodeId, ThrottleReport> {
     let reports = session.context.throttles(true).await;
-    let silent = map.nodes.values().filter(|node| !reports.contains_key(&node.id));
+    warn_of_silent(session, map, &reports).await;
+    reports
+}
+
+pub async fn warn_of_silent<T: Sync>(
+    session: &StatementContext,
+    map: &PartitionMap,
+    answers: &BTreeMap<NodeId, T>,
+) {
+    let silent = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
     let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
     if !silent.is_empty() {
         session
             .warn(format!("{} did not answer, so what is measured there is missing", silent.join(", ")))
             .await;
     }
-    reports
 }
 
 /// A database's part of what a budget limits. `None` without the answer of its primary's node.
 pub fn budget_use(
+    map: &PartitionMap,
     database: &Database,
     term: Term,
     reports: &BTreeMap<NodeId, ThrottleReport>,
@@ -71,6 +81,7 @@ pub fn budget_use(
         Term::CpuMax => Resource::Cpu,
         Term::Memory => Resource::Memory,
         Term::TempFiles => Resource::BudgetTempFiles,
+        Term::Storage if database.is_asleep() => return map.slept_bytes(database),
         Term::Storage => Resource::DatabaseSize,
         _ => Resource::LogRate,
     };
@@ -90,7 +101,7 @@ fn budget_rows(
         let mut sums: BTreeMap<Option<NodeId>, u64> = BTreeMap::new();
         for database in map.databases_of(server.id) {
             let node = database.node_of(database.current.primary).filter(|_| is_per_node);
-            *sums.entry(node).or_default() += budget_use(database, term, reports).unwrap_or(0);
+            *sums.entry(node).or_default() += budget_use(map, database, term, reports).unwrap_or(0);
         }
         let resource = Resource::ALL.into_iter().find(|resource| resource.budget() == Some(term));
         for (node, used) in sums {
@@ -107,7 +118,15 @@ fn budget_rows(
                 Null,
                 unit.show(at_most).into(),
             ];
-            row.extend([Null, Null, Null, incidents.into(), node.map(|node| map.name_of(node)).into(), Null]);
+            row.extend([
+                Null,
+                Null,
+                Null,
+                incidents.into(),
+                node.map(|node| map.name_of(node)).into(),
+                Null,
+                Null,
+            ]);
             rows.push(row);
         }
     }
@@ -126,7 +145,7 @@ fn rows(
     for resource in Resource::ALL {
         let at_most = resource.limit().and_then(|term| objective.get(term));
         let (used, promised) = match resource {
-            Resource::Sessions => (budget_use(database, Term::Sessions, reports), None),
+            Resource::Sessions => (budget_use(map, database, Term::Sessions, reports), None),
             _ => (
                 at_primary.and_then(|throttle| throttle.used.get(&resource).copied()),
                 match resource {
@@ -160,6 +179,7 @@ fn rows(
                 incidents.max(verdict.is_some().into()).into(),
                 verdict.map(|verdict| verdict.node.clone()).or(primary.map(|node| map.name_of(node))).into(),
                 verdict.map(Verdict::incident).into(),
+                verdict.map(Verdict::message).into(),
             ]);
         }
     }

@@ -6,6 +6,7 @@ mod certificate;
 mod client;
 mod diagnosis;
 mod exit;
+mod fit;
 mod fleet;
 mod health;
 mod init;

@@ -3,12 +3,12 @@
 use clap::{Args, ValueEnum};
 use comfy_table::{Table, presets};
 use serde_json::Value;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 #[derive(Args)]
 #[command(next_help_heading = "Common options")]
 pub struct OutputArgs {
-    /// The form of the result.
+    /// The form of the result. On a terminal, a table fits its width; wide has every column and plain numbers.
     #[arg(short, long, value_enum, default_value = "table", ignore_case = true, value_name = "FORMAT")]
     output: OutputFormat,
     /// The same as --output json.
@@ -19,6 +19,7 @@ pub struct OutputArgs {
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OutputFormat {
     Table,
+    Wide,
     Json,
     Tsv,
     Csv,
@@ -46,9 +47,20 @@ impl OutputTable {
         render(self, OutputFormat::Json)
     }
 
+    /// Sentences are wrapped if all columns then fit the terminal.
     pub fn to_text(&self) -> String {
-        render(self, OutputFormat::Table)
+        let wrapped = terminal_width().map(|room| {
+            super::fit::lay_out(&self.columns, &self.rows, (0..self.columns.len()).collect(), room)
+        });
+        wrapped
+            .filter(|(_, lacking)| *lacking == 0)
+            .map_or_else(|| render(self, OutputFormat::Table), |(text, _)| text)
     }
+}
+
+fn terminal_width() -> Option<usize> {
+    let (width, _) = (io::stdout().is_terminal() && !cfg!(test)).then(crossterm::terminal::size)?.ok()?;
+    (width > 0).then_some(width.into())
 }
 
 impl OutputRecord {
@@ -78,7 +90,7 @@ pub fn age(seconds: u64) -> String {
 
 impl OutputArgs {
     pub fn is_for_people(&self) -> bool {
-        self.format() == OutputFormat::Table
+        matches!(self.format(), OutputFormat::Table | OutputFormat::Wide)
     }
 
     fn format(&self) -> OutputFormat {
@@ -87,7 +99,16 @@ impl OutputArgs {
 
     /// JSON is an array of objects on one line.
     pub fn table(&self, table: &OutputTable) -> io::Result<()> {
-        print(&render(table, self.format()))
+        let room = terminal_width().filter(|_| self.format() == OutputFormat::Table);
+        let Some((text, lacking)) = room.and_then(|room| super::fit::fit(&table.columns, &table.rows, room))
+        else {
+            return print(&render(table, self.format()));
+        };
+        print(&text)?;
+        if lacking > 0 && !table.rows.is_empty() {
+            say(&format!("(-o wide has {lacking} more column{})", if lacking == 1 { "" } else { "s" }));
+        }
+        Ok(())
     }
 
     /// A single result: `text` for people, and for scripts one object or one row.
@@ -95,7 +116,7 @@ impl OutputArgs {
         let (columns, row): (Vec<_>, Vec<_>) =
             fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).unzip();
         match self.format() {
-            OutputFormat::Table => print(text),
+            OutputFormat::Table | OutputFormat::Wide => print(text),
             OutputFormat::Json => print(&object(&columns, &row)),
             OutputFormat::Tsv | OutputFormat::Csv => self.table(&OutputTable { columns, rows: vec![row] }),
         }
@@ -128,7 +149,7 @@ fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> 
             let lines = rows.iter().map(|row| row.iter().map(field).collect::<Vec<_>>().join(","));
             [columns.join(",")].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
         }
-        OutputFormat::Table => {
+        OutputFormat::Table | OutputFormat::Wide => {
             // No borders, so that it can be pasted.
             let mut table = Table::new();
             table.load_preset(presets::NOTHING).set_header(columns.iter().map(|name| name.to_uppercase()));

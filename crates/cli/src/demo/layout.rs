@@ -148,6 +148,10 @@ impl DemoLayout {
         format!("postgresql://demo:demo@{}/{database}", self.nodes[0].listen.client)
     }
 
+    pub fn console(&self) -> String {
+        format!("http://{}/console   (log in as admin, password admin)", self.nodes[0].listen.http)
+    }
+
     pub fn admin_url(&self) -> String {
         format!("postgresql://admin:admin@{}/quorate", self.nodes[0].listen.admin)
     }

@@ -47,12 +47,15 @@ pub fn welcome([east, west]: [&DemoLayout; 2], nodes: &DemoNodes) -> String {
         format!("postgresql://demo:demo@{},{}/app", east.nodes[0].listen.client, west.nodes[0].listen.client);
     let (east_nodes, west_nodes, home) =
         (table_of(east, nodes), table_of(west, nodes), west.directory.display());
+    let (east_console, west_console) = (east.console(), west.console());
     let (east, west, start) = (east.admin_url(), west.admin_url(), start_command(Path::new("$n")));
     format!(
         "east\n{east_nodes}\nwest\n{west_nodes}\n\n\
          connect:       {url}   (a node of each region)\n\
          operate east:  {east}\n\
-         operate west:  {west}\n\n\
+         operate west:  {west}\n\
+         console east:  {east_console}\n\
+         console west:  {west_console}\n\n\
          things to try, in this order:\n\
          1. write something:    psql {url} -c 'create table t as select generate_series(1, 1000) i'\n\
          2. see the lag:        psql {east} -c 'show geo'\n\

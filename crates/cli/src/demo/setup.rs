@@ -152,15 +152,17 @@ pub fn table_of(layout: &DemoLayout, nodes: &DemoNodes) -> Table {
 /// The table, the connection string, and three things to try.
 pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
     let (table, url, admin) = (table_of(layout, nodes), layout.url(), layout.admin_url());
+    let console = layout.console();
     if layout.nodes.len() == 1 {
         return format!(
-            "{table}\n\nconnect:  {url}\noperate:  {admin}\n\nEach database has {SINGLE_COPY}.\n"
+            "{table}\n\nconnect:  {url}\noperate:  {admin}\nconsole:  {console}\n\nEach database has {SINGLE_COPY}.\n"
         );
     }
     format!(
         "{table}\n\n\
          connect:  {url}   (any node's client port will do)\n\
-         operate:  {admin}\n\n\
+         operate:  {admin}\n\
+         console:  {console}\n\n\
          three things to try:\n\
          1. write something:    psql {url} -c 'create table t as select generate_series(1, 1000) i'\n\
          2. kill the primary:   kill -9 $(psql -At {admin} -c 'show replicas' | awk -F'|' '$5 == \"primary\" {{print $10}}')\n\

@@ -44,6 +44,15 @@ fn page_is_current() {
     for series in quorate_node::metrics::DATABASE_SERIES {
         page.row(series.name, &[series.kind, &format!("`{}`", series.labels.join("`, `")), series.help]);
     }
+    page.heading("Of PostgreSQL");
+    page.paragraph(
+        "`/metrics/postgres` has the voting replicas on this node that do not sleep, under postgres_exporter's names.\n\
+         `datname` equals `database`, and `role` is primary or secondary. A page is kept for 2 s.",
+    );
+    page.table(&["Metric", "Type", "Labels", "Meaning"]);
+    for series in quorate_node::metrics::POSTGRES_SERIES {
+        page.row(series.name, &[series.kind, &format!("`{}`", series.labels.join("`, `")), series.help]);
+    }
     page.check("metrics.md");
 }
 

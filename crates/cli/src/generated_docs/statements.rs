@@ -12,7 +12,7 @@ fn page_is_current() {
     let mut page = ReferencePage::new("Admin statements", "crates/admin/src/statements");
     page.paragraph(&format!(
         "Connect to the database `quorate` on any node's admin port, with psql or a PostgreSQL driver. Statements take\n\
-         effect immediately and have no parameters. `s.d` stands for database `d` of logical server `s`.\n\n\
+         effect immediately, and have parameters only in the [HTTP API](../api.md). `s.d` stands for database `d` of logical server `s`.\n\n\
          Long-running changes return an operation id and continue in the background. `KEY 'k'` (1 to {MAX_KEY} bytes) makes\n\
          them safe to repeat: the same key returns the first operation for as long as `SHOW OPERATIONS` lists it.\n\n\
          For drivers, the port also answers `SELECT 1` and `SHOW` of common settings, and ignores `SET`, `RESET`,\n\

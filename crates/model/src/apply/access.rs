@@ -2,7 +2,8 @@
 
 use super::names::check_name;
 use crate::access::{
-    AccessCommand, AuditRecord, FormerPassword, MAX_AUDIT_RECORDS, MAX_MINOR_ORDERS, MAX_OPERATORS, Verifier,
+    AccessCommand, AuditRecord, FormerPassword, MAX_API_TOKENS, MAX_AUDIT_RECORDS, MAX_MINOR_ORDERS,
+    MAX_OPERATORS, Verifier,
 };
 use crate::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
 use crate::{CommandError, CommandResult, DatabaseId, PartitionMap, ServerId};
@@ -32,6 +33,18 @@ impl PartitionMap {
             AccessCommand::DropOperator(name) => {
                 self.access.operators.remove(&name).ok_or(CommandError::NoSuchOperator(name))?;
             }
+            AccessCommand::CreateApiToken { name, token } => {
+                check_name("token", &name)?;
+                if self.api_tokens.contains_key(&name) {
+                    return Err(CommandError::AlreadyExists(format!("API token \"{name}\"")));
+                }
+                if self.api_tokens.len() >= MAX_API_TOKENS {
+                    let reason = format!("a cluster has at most {MAX_API_TOKENS} API tokens");
+                    return Err(CommandError::LimitReached(reason));
+                }
+                self.api_tokens.insert(name, token);
+            }
+            AccessCommand::DropApiToken(name) => _ = self.api_tokens.remove(&name),
             AccessCommand::RecordOrder(order) => self.record_order(order),
             AccessCommand::SetServerTls { server, rule } => {
                 let server = self.id_of_server(server)?;

@@ -28,6 +28,7 @@ use quorate_reconfig_agent::protocol::{
 use quorate_ring::Ring;
 use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -47,6 +48,8 @@ pub struct AdminService {
     pub geo: quorate_geo::Geo,
     /// Set once the map is read. The admin port answers before that, to tell what the node waits for.
     pub serving: OnceLock<ServingParts>,
+    /// When a read barrier last succeeded, or 0.
+    pub(super) confirmed_ms: AtomicU64,
 }
 
 pub struct ServingParts {
@@ -84,7 +87,11 @@ impl AdminContext for AdminService {
     }
 
     async fn read_barrier(&self) -> Result<(), MapError> {
-        self.map.read_barrier().await
+        self.map.read_barrier().await.inspect(|()| self.confirmed_ms.store(self.now_ms(), Ordering::Relaxed))
+    }
+
+    fn confirmed_ms(&self) -> Option<u64> {
+        Some(self.confirmed_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0)
     }
 
     async fn reports(&self) -> Vec<ReplicaReport> {

@@ -2,11 +2,15 @@
 
 use super::AdminService;
 use crate::address;
+use crate::admin::AdminContext;
+use crate::admin::activity::{ActivitySample, compare};
+use crate::admin::history::{ActivityHistory, PERIOD_MS};
 use crate::governor::machine;
 use crate::inspection::{
     Examination, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity, Vitals,
 };
 use crate::metrics::MetricsPage;
+use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
 use quorate_model::{InstanceRole, NodeId, ReplicaId};
@@ -32,6 +36,7 @@ const LOG_BYTES: u64 = 1 << 20;
 const REPORTED_LOG_BYTES: u64 = 64 << 10;
 const REPORTED_LOGS_BYTES: u64 = 8 << 20;
 
+#[derive(Clone)]
 pub struct Inspector {
     pub operator: Arc<AdminService>,
     pub disks: Arc<DiskMonitor>,
@@ -39,6 +44,7 @@ pub struct Inspector {
     pub started: Instant,
     /// The versions that the daemon was started with.
     pub postgres: String,
+    pub history: Arc<Mutex<ActivityHistory>>,
 }
 
 fn nonce(round: u64, sender: NodeId) -> PortCheckNonce {
@@ -58,6 +64,7 @@ impl Inspectable for Inspector {
                 Inspected::Arrivals(heard.collect())
             }
             Inspection::Log { replica, lines } => Inspected::Log(self.log(replica, lines).await),
+            Inspection::History(database) => Inspected::History(self.history.lock().of(database)),
             Inspection::Files => Inspected::Files(self.files().await),
             Inspection::Pauses => Inspected::Pauses(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
@@ -67,6 +74,22 @@ impl Inspectable for Inspector {
 }
 
 impl Inspector {
+    /// Runs until it is dropped.
+    pub async fn record_history(self) {
+        let take = async || {
+            let nodes = [(self.operator.node, self.activity().await)].into();
+            ActivitySample { at: Instant::now(), nodes, reports: self.operator.own_reports() }
+        };
+        let mut before = take().await;
+        loop {
+            // At the same moments on all nodes, and never twice in one period.
+            sleep(Duration::from_millis(PERIOD_MS + 100 - (unix_ms() + 100) % PERIOD_MS)).await;
+            let now = take().await;
+            self.history.lock().record(compare(&before, &now), unix_ms());
+            before = now;
+        }
+    }
+
     fn instances(&self) -> Vec<Instance> {
         self.operator.serving.get().map(|parts| parts.agent.instances()).unwrap_or_default()
     }

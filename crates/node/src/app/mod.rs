@@ -214,6 +214,7 @@ pub async fn open(
     });
     let geo = quorate_geo::Geo::open(map.clone(), &peers, addresses, config.listen.peer.ip());
     let operator = Arc::new(AdminService {
+        confirmed_ms: Default::default(),
         node,
         config: own,
         postgres: postgres.clone(),

@@ -18,6 +18,7 @@ use crate::watchdog::Watchdog;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
 use quorate_clock::unix_ms;
+use quorate_console::ConsoleSlot;
 use quorate_model::{Capacity, TlsRule};
 use quorate_partition_map::StartError;
 use quorate_proxy::{ClientTls, DoorRules, Proxy, scram};
@@ -69,7 +70,11 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let watchdog = Watchdog::start(patience, stop.clone())?;
     watchdog.watch(CONTROL_THREADS, tokio::runtime::Handle::current());
     let geo = Arc::new(std::sync::OnceLock::new());
+    let console = ConsoleSlot::default();
+    let tls_slot = Arc::new(std::sync::OnceLock::new());
     let health = HealthPage {
+        console: console.clone(),
+        tls: tls_slot.clone(),
         geo: geo.clone(),
         watchdog: watchdog.clone(),
         condition: condition.subscribe(),
@@ -96,6 +101,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let plan = plan(&config, secrets.clone(), disks.clone(), condition, watchdog)?;
     let door = plan.door.clone();
     let tls = door.tls.clone();
+    if let Some(tls) = &tls {
+        tls_slot.get_or_init(|| tls.clone());
+    }
     let (app, unserved) =
         open(&config, plan, stop.clone()).await.map_err(|error| match error.downcast_ref() {
             Some(StartError::OtherCluster { .. }) => Unstartable(error.to_string()).into(),
@@ -103,6 +111,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         })?;
     let operator = app.operator.clone();
     let server = AdminServer::new(operator.clone(), first_login, door);
+    console.open(server.clone());
     let (user, of_server) = (config.admin.user.clone(), server.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
         while password.changed().await.is_ok() {
@@ -129,8 +138,15 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     )));
     let restarter = Restarter::new(config.pg_bin.clone(), &unserved.postgres, leave.clone());
     let postgres = restarter.postgres.clone();
-    let inspector =
-        Inspector { operator: operator.clone(), disks, metrics: metrics.clone(), started, postgres };
+    let inspector = Inspector {
+        operator: operator.clone(),
+        disks,
+        metrics: metrics.clone(),
+        started,
+        postgres,
+        history: Arc::default(),
+    };
+    tokio::spawn(stop.clone().run_until_cancelled_owned(inspector.clone().record_history()));
     let (identity, ring) = (operator.link.identity.clone(), operator.ring.clone());
     let users = SecretUsers { config: operator.config.clone(), secrets, identity, ring };
     requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector), users);

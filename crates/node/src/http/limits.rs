@@ -1,6 +1,13 @@
-//! Limits on http connections. The port has no authentication and shares its descriptors with the client port.
+//! Limits on http connections. Anybody may open them, and they share their descriptors with the client port.
+//!
+//! A connection on which an operator's statement runs is exempt. The console bounds how many those are.
 
-use axum::serve::Listener;
+use super::tls::{CertificateSlot, HttpStream, negotiate};
+use axum::extract::connect_info::Connected;
+use axum::extract::{ConnectInfo, Request};
+use axum::serve::{IncomingStream, Listener};
+use futures::future::{BoxFuture, MaybeDone};
+use quorate_console::HttpPeer;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -8,7 +15,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -16,13 +23,19 @@ pub struct LimitedListener {
     listener: TcpListener,
     max_connections: usize,
     idle_limit: Duration,
+    certificate: CertificateSlot,
     /// Oldest first. Dropping a sender closes its connection.
-    open: VecDeque<oneshot::Sender<()>>,
+    open: VecDeque<(oneshot::Sender<()>, HttpPeer)>,
 }
 
 impl LimitedListener {
-    pub fn new(listener: TcpListener, max_connections: usize, idle_limit: Duration) -> Self {
-        LimitedListener { listener, max_connections, idle_limit, open: VecDeque::new() }
+    pub fn new(
+        listener: TcpListener,
+        max_connections: usize,
+        idle_limit: Duration,
+        certificate: CertificateSlot,
+    ) -> Self {
+        LimitedListener { listener, max_connections, idle_limit, certificate, open: VecDeque::new() }
     }
 }
 
@@ -31,17 +44,21 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (LimitedConnection, SocketAddr) {
-        let (stream, address) = Listener::accept(&mut self.listener).await;
-        self.open.retain(|connection| !connection.is_closed());
+        let (tcp, address) = Listener::accept(&mut self.listener).await;
+        let _ = tcp.set_nodelay(true);
+        self.open.retain(|(connection, _)| !connection.is_closed());
         // Refusing the newest instead would let silent connections fail every health check.
-        if self.open.len() >= self.max_connections {
-            self.open.pop_front();
+        if self.open.len() >= self.max_connections
+            && let Some(oldest) = self.open.iter().position(|(_, peer)| !peer.is_working())
+        {
+            self.open.remove(oldest);
             tokio::task::yield_now().await;
         }
-        let (keep, evicted) = oneshot::channel();
-        self.open.push_back(keep);
+        let ((keep, evicted), peer) = (oneshot::channel(), HttpPeer::new(address));
+        self.open.push_back((keep, peer.clone()));
+        let stream = MaybeDone::Future(Box::pin(negotiate(tcp, self.certificate.clone(), peer.clone())) as _);
         let idle_limit = self.idle_limit;
-        (LimitedConnection { stream, evicted, idle_limit, idle: Box::pin(sleep(idle_limit)) }, address)
+        (LimitedConnection { stream, peer, evicted, idle_limit, idle: Box::pin(sleep(idle_limit)) }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -49,8 +66,29 @@ impl Listener for LimitedListener {
     }
 }
 
+/// Carries a connection's [`HttpPeer`] to its requests.
+#[derive(Clone)]
+pub struct PeerInfo(HttpPeer);
+
+impl Connected<IncomingStream<'_, LimitedListener>> for PeerInfo {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> PeerInfo {
+        PeerInfo(stream.io().peer.clone())
+    }
+}
+
+impl PeerInfo {
+    pub async fn pass_on(
+        ConnectInfo(PeerInfo(peer)): ConnectInfo<PeerInfo>,
+        mut request: Request,
+    ) -> Request {
+        request.extensions_mut().insert(peer);
+        request
+    }
+}
+
 pub struct LimitedConnection {
-    stream: TcpStream,
+    stream: MaybeDone<BoxFuture<'static, io::Result<Box<dyn HttpStream>>>>,
+    peer: HttpPeer,
     evicted: oneshot::Receiver<()>,
     idle_limit: Duration,
     /// Only a response restarts it, so a request that trickles in times out too.
@@ -58,12 +96,19 @@ pub struct LimitedConnection {
 }
 
 impl LimitedConnection {
-    fn usable(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+    fn poll_stream(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn HttpStream>>>> {
+        if self.peer.take_work() {
+            self.idle.as_mut().reset(Instant::now() + self.idle_limit);
+        }
         let evicted = self.evicted.is_terminated() || Pin::new(&mut self.evicted).poll(cx).is_ready();
         if evicted || self.idle.as_mut().poll(cx).is_ready() {
-            return Err(io::ErrorKind::TimedOut.into());
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        Ok(Pin::new(&mut self.stream))
+        ready!(Pin::new(&mut self.stream).poll(cx));
+        Poll::Ready(match &mut self.stream {
+            MaybeDone::Done(Ok(stream)) => Ok(Pin::new(stream)),
+            _ => Err(io::ErrorKind::ConnectionAborted.into()),
+        })
     }
 }
 
@@ -73,24 +118,24 @@ impl AsyncRead for LimitedConnection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.usable(cx)?.poll_read(cx, buffer)
+        ready!(self.poll_stream(cx))?.poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for LimitedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = ready!(self.usable(cx)?.poll_write(cx, bytes));
+        let written = ready!(ready!(self.poll_stream(cx))?.poll_write(cx, bytes));
         let deadline = Instant::now() + self.idle_limit;
         self.idle.as_mut().reset(deadline);
         Poll::Ready(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        ready!(self.poll_stream(cx))?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        ready!(self.poll_stream(cx))?.poll_shutdown(cx)
     }
 }
 
@@ -99,9 +144,15 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     async fn serve(idle_limit: Duration) -> SocketAddr {
-        let listener = LimitedListener::new(TcpListener::bind("127.0.0.1:0").await.unwrap(), 2, idle_limit);
+        let listener = LimitedListener::new(
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            2,
+            idle_limit,
+            Default::default(),
+        );
         let address = listener.local_addr().unwrap();
         tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
         address
@@ -134,5 +185,32 @@ mod tests {
         for stream in others {
             assert!(exchange(stream, "GET / HTTP/1.0\r\n\r\n").await.contains("404"));
         }
+    }
+
+    #[tokio::test]
+    async fn a_statement_outlasts_the_idle_limit_and_a_crowd() {
+        let idle_limit = Duration::from_millis(500);
+        let listener = LimitedListener::new(
+            TcpListener::bind("127.0.0.1:0").await.unwrap(),
+            2,
+            idle_limit,
+            Default::default(),
+        );
+        let (address, (began, mut has_begun)) =
+            (listener.local_addr().unwrap(), tokio::sync::mpsc::channel(1));
+        let work = move |ConnectInfo(PeerInfo(peer)): ConnectInfo<PeerInfo>| async move {
+            let _working = peer.work();
+            began.send(()).await.unwrap();
+            sleep(3 * idle_limit).await;
+            "done"
+        };
+        let router = axum::Router::new().fallback(work).into_make_service_with_connect_info::<PeerInfo>();
+        tokio::spawn(axum::serve(listener, router).into_future());
+        let connect = async || TcpStream::connect(address).await.unwrap();
+        let crowd = async {
+            has_begun.recv().await;
+            [connect().await, connect().await, connect().await]
+        };
+        assert!(tokio::join!(exchange(connect().await, "GET / HTTP/1.0\r\n\r\n"), crowd).0.ends_with("done"));
     }
 }

@@ -6,8 +6,9 @@
 mod named;
 
 use super::exposition::{Exposition, SeriesSpec};
+use super::postgres::PostgresPage;
 use crate::admin::AdminContext;
-use metrics::{describe_gauge, gauge};
+use metrics::gauge;
 use named::NamedTraffic;
 use parking_lot::Mutex;
 use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap, Phase, ReplicaState};
@@ -64,8 +65,11 @@ const REPLAY_LAG: SeriesSpec = SeriesSpec {
     help: "An estimate of how long this node's secondary needs to replay the WAL that it knows of.",
     ..LAG
 };
-const REPLAY_LAG_BYTES: SeriesSpec =
-    SeriesSpec { name: "quorate_replica_replay_lag_bytes", help: "The size of that WAL.", ..LAG };
+const REPLAY_LAG_BYTES: SeriesSpec = SeriesSpec {
+    name: "quorate_replica_replay_lag_bytes",
+    help: "The size of the WAL that this node's secondary knows of and has not replayed.",
+    ..LAG
+};
 const DAMAGED: SeriesSpec =
     gauge_of("quorate_database_damaged_replicas", "Its replicas that are known to be damaged.");
 const SCRUBBED: SeriesSpec = gauge_of(
@@ -146,6 +150,7 @@ pub struct DatabaseMetrics {
     figures: Mutex<BTreeMap<DatabaseId, PrimaryFigures>>,
     scraped: Notify,
     traffic: Mutex<NamedTraffic>,
+    postgres: PostgresPage,
 }
 
 impl DatabaseMetrics {
@@ -155,8 +160,18 @@ impl DatabaseMetrics {
         gates: Arc<Gates>,
         sessions: SessionControl,
     ) -> Arc<Self> {
-        let (open_for, figures, scraped, traffic) = Default::default();
-        Arc::new(DatabaseMetrics { context, agent, gates, sessions, open_for, figures, scraped, traffic })
+        let (open_for, figures, scraped, traffic, postgres) = Default::default();
+        Arc::new(DatabaseMetrics {
+            context,
+            agent,
+            gates,
+            sessions,
+            open_for,
+            figures,
+            scraped,
+            traffic,
+            postgres,
+        })
     }
 
     pub async fn follow(self: Arc<Self>) {
@@ -169,7 +184,6 @@ impl DatabaseMetrics {
     }
 
     async fn sample(&self) {
-        describe_gauge!(HEARTBEAT_LATE, "by how much the daemon's timers were late in the last minute");
         let (mut late, mut sampled) = (VecDeque::new(), Instant::now());
         loop {
             sleep(SAMPLE).await;
@@ -208,6 +222,10 @@ impl DatabaseMetrics {
         self.add_traffic(&map, &mut page);
         self.add_regions(&map, &mut page);
         page.into_text()
+    }
+
+    pub async fn render_postgres(&self) -> String {
+        self.postgres.render(&self.agent, &self.context.map()).await
     }
 
     fn add_states(&self, map: &PartitionMap, page: &mut Exposition) {

@@ -1,6 +1,6 @@
 //! Metrics of operations. Only the node that ended one counts it, so a sum over nodes counts it once.
 
-use metrics::{counter, describe_counter, describe_gauge, gauge};
+use metrics::{counter, gauge};
 use quorate_model::{NodeId, OperationId, PartitionMap};
 use std::collections::BTreeSet;
 
@@ -9,12 +9,8 @@ const OPERATIONS: &str = "quorate_operations_total";
 /// The age of the cluster's oldest running operation of each `kind`, or 0.
 const OPERATION_AGE: &str = "quorate_operation_age_seconds";
 
-const KINDS: [&str; 5] = ["create database", "drop database", "switchover", "move replica", "force recover"];
-
-pub fn describe() {
-    describe_counter!(OPERATIONS, "operations that this node ended, by kind and result");
-    describe_gauge!(OPERATION_AGE, "age of the oldest running operation of each kind");
-}
+const KINDS: [&str; 6] =
+    ["create database", "restore database", "drop database", "switchover", "move replica", "force recover"];
 
 pub struct OperationMetrics {
     ended: BTreeSet<OperationId>,

@@ -36,6 +36,7 @@ pub(crate) fn encode(
         backups,
         usage: _,
         regions: _,
+        api_tokens: _,
     } = map.as_ref();
     let parts = (
         (nodes, servers, databases, operations, events, last_id, last_event),

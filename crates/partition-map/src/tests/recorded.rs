@@ -113,7 +113,10 @@ fn recorded_snapshots() {
         .postcard::<TenantState>("tenants")
         .postcard::<BackupState>("backups")
         .postcard::<quorate_model::usage::UsageHistory>("usage")
-        .postcard::<quorate_model::regions::Regions>("regions");
+        .postcard::<quorate_model::regions::Regions>("regions")
+        .postcard::<BTreeMap<String, quorate_model::Extensible<quorate_model::access::ApiToken>>>(
+            "api tokens",
+        );
     for format in legacy::FIRST..legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }

@@ -1,4 +1,4 @@
-//! `quorate top` in a real terminal of 80 columns.
+//! `quorate top` and the lists in a real terminal of 80 columns.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -36,14 +36,30 @@ pub async fn in_a_terminal(cluster: &Cluster) -> anyhow::Result<()> {
         let is_busy = |line: &str| {
             line.starts_with(">demo.app") && line.split_whitespace().nth(2).is_some_and(|p99| p99 != "-")
         };
-        shows("transactions", &|screen| screen.contains("TX/Sv") && screen.lines().any(is_busy)).await?;
+        shows("transactions", &|screen| screen.contains("TX/S↓") && screen.lines().any(is_busy)).await?;
         tmux(&["send-keys", "2", "R", "/", "n", "4", "Enter"]).await?;
         shows("one node", &|screen| {
-            screen.contains("NODEv") && screen.contains(">n4") && !screen.contains(" n2  ")
+            screen.contains("NODE↓") && screen.contains(">n4") && !screen.contains(" n2  ")
         })
         .await?;
         tmux(&["send-keys", "q"]).await?;
-        shows("its end", &|screen| screen.trim() == "ended with 0").await
+        shows("its end", &|screen| screen.trim() == "ended with 0").await?;
+        for list in ["nodes", "databases", "replicas", "events"] {
+            let line =
+                format!("{} {list} --url {}; read line", binaries::quorate()?.display(), cluster.admin_url);
+            tmux(&["new-session", "-d", "-s", list, "-x", "80", "-y", "200", &line]).await?;
+            // -J joins what the terminal has wrapped.
+            let fits = |screen: &str| {
+                screen.contains("-o wide") && screen.lines().all(|line| line.trim_end().chars().count() <= 80)
+            };
+            wait::until(list, HEAL_LIMIT, async || {
+                tmux(&["capture-pane", "-p", "-J", "-t", list])
+                    .await
+                    .map(|screen| if fits(&screen) { Ok(()) } else { Err(screen) })
+            })
+            .await?;
+        }
+        Ok(())
     };
     let outcome = tokio::select! { failed = load => failed, pressed = keys => pressed };
     tmux(&["kill-server"]).await?;

@@ -154,7 +154,7 @@ impl Screen {
         let rows = self.rows();
         let is_numeric = |at: usize| rows.first().is_some_and(|row| row.cells[at].number.is_some());
         let title = |(at, title): (usize, &&str)| {
-            let mark = if is_numeric(at) == self.is_reversed { '^' } else { 'v' };
+            let mark = if is_numeric(at) == self.is_reversed { '↑' } else { '↓' };
             let text = if at == self.sorted_by { format!("{title}{mark}") } else { (*title).to_owned() };
             Cell { text, number: is_numeric(at).then_some(0.0) }
         };
@@ -262,7 +262,7 @@ mod tests {
             frame[0],
             "prod: degraded; unwell nodes: 0, databases: 1                       00:00:00 UTC"
         );
-        assert!(frame[1].ends_with("TX/Sv  P99ms  SESS  WAIT  CPU  WAL/S  LAG  NODE  STATE"), "{frame:#?}");
+        assert!(frame[1].ends_with("TX/S↓  P99ms  SESS  WAIT  CPU  WAL/S  LAG  NODE  STATE"), "{frame:#?}");
         assert!(
             frame[2].starts_with(">s.shop ") && frame[2].ends_with("2.1M    -  n3    2/3 copies"),
             "{frame:#?}"

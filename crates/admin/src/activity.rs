@@ -1,0 +1,72 @@
+//! What databases do, from two samples of the nodes' counters.
+
+use crate::context::AdminContext;
+use crate::fleet::inspect_all;
+use crate::inspection::{Inspected, Inspection, NodeActivity};
+use quorate_model::{DatabaseId, InstanceRole, NodeId, ReplicaReport};
+use quorate_proxy::{SessionCounts, Traffic};
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+pub struct ActivitySample {
+    pub at: Instant,
+    pub nodes: BTreeMap<NodeId, NodeActivity>,
+    pub reports: Vec<ReplicaReport>,
+}
+
+impl ActivitySample {
+    pub async fn take(context: &dyn AdminContext) -> ActivitySample {
+        let read = |answer| if let Inspected::Activity(activity) = answer { Some(activity) } else { None };
+        let at = Instant::now();
+        let (nodes, reports) =
+            tokio::join!(inspect_all(context, Inspection::Activity, read), context.reports());
+        ActivitySample { at, nodes, reports }
+    }
+}
+
+#[derive(Default)]
+pub struct DatabaseActivity {
+    pub traffic: Traffic,
+    pub transactions_per_s: f64,
+    pub sessions: SessionCounts,
+    pub cpu_percent: Option<u64>,
+    pub wal_bytes_per_s: Option<u64>,
+    pub lag_bytes: Option<u64>,
+}
+
+/// A node counts if it has answered twice without a restart in between. Its own clock tells the time.
+pub fn compare(before: &ActivitySample, now: &ActivitySample) -> BTreeMap<DatabaseId, DatabaseActivity> {
+    let mut all = BTreeMap::<_, DatabaseActivity>::new();
+    for (node, now) in &now.nodes {
+        let Some(before) = before.nodes.get(node).filter(|before| before.uptime_ms < now.uptime_ms) else {
+            continue;
+        };
+        let passed_ms = now.uptime_ms - before.uptime_ms;
+        for (id, traffic) in &now.traffic {
+            let (of, new) = (
+                all.entry(*id).or_default(),
+                traffic.since(&before.traffic.get(id).copied().unwrap_or_default()),
+            );
+            of.traffic.add(&new);
+            of.transactions_per_s += new.transactions as f64 * 1e3 / passed_ms as f64;
+        }
+        now.sessions.iter().for_each(|(id, counts)| all.entry(*id).or_default().sessions.add(counts));
+        for (id, cpu_ms) in &now.cpu_ms {
+            let spent_ms = before.cpu_ms.get(id).map(|before| cpu_ms.saturating_sub(*before));
+            all.entry(*id).or_default().cpu_percent = spent_ms.map(|ms| 100 * ms / passed_ms);
+        }
+    }
+    let earlier = BTreeMap::from_iter(before.reports.iter().map(|report| (report.replica, report.flush_lsn)));
+    for report in &now.reports {
+        let of = all.entry(report.database).or_default();
+        match (report.role, earlier.get(&report.replica)) {
+            (InstanceRole::Primary, Some(was)) if was.0 > 0 => {
+                let seconds = (now.at - before.at).as_secs_f64();
+                of.wal_bytes_per_s = Some((report.flush_lsn.since(*was) as f64 / seconds) as u64);
+            }
+            (InstanceRole::Standby, _) => of.lag_bytes = of.lag_bytes.max(Some(report.lag_bytes)),
+            _ => {}
+        }
+    }
+    all
+}

@@ -1,0 +1,198 @@
+//! Makes a list fit a terminal: units that people read, wrapped sentences, and the columns that matter most. Pure.
+
+use quorate_admin::readable;
+use quorate_admin::statements::STATEMENTS;
+use quorate_model::OperatorRole;
+use serde_json::Value;
+
+/// A column of sentences wraps at this width before another column has to go.
+const WRAPPED_WIDTH: usize = 32;
+const GAP: usize = 2;
+
+/// The columns of the wide lists that are shown, the most important first. They keep the order of their statement.
+const CHOSEN: [(&str, &str); 10] = [
+    (
+        "SHOW NODES",
+        "node state primaries secondaries drain disk busy fault_domain raft version membership address warning",
+    ),
+    (
+        "SHOW DATABASES",
+        "server database phase primary secondaries size_bytes sessions open warning kept_awake_by postgres",
+    ),
+    ("SHOW REPLICAS", "server database node role state lag_bytes reason progress replica replay_lag_ms"),
+    ("SHOW EVENTS", "time event reason database outcome total_ms operator"),
+    ("SHOW OPERATIONS", "operation kind database state error step started"),
+    ("SHOW SESSIONS", "session server database state role state_ms statement client wait_event node"),
+    ("SHOW THROTTLE", "tenant resource use at_most mode promised since incidents node"),
+    (
+        "SHOW BACKUPS",
+        "server database state restorable_from restorable_until detail gaps stored_bytes proved",
+    ),
+    (
+        "SHOW BALANCE",
+        "node balance primaries copies cpu data_mb disk_percent primaries_share copies_share cpu_share data_share_mb",
+    ),
+    ("EXPLAIN FAILOVER", "node role could_lead why state replica position"),
+];
+
+struct FittedColumn {
+    at: usize,
+    /// The title first.
+    cells: Vec<String>,
+    width: usize,
+    least: usize,
+}
+
+fn readable_column(name: &str, values: &[&Value]) -> Vec<String> {
+    type Unit = (&'static str, &'static str, fn(f64) -> String);
+    const UNITS: [Unit; 7] = [
+        ("_bytes_per_s", "", |bytes| readable::bytes(bytes) + "/s"),
+        ("_per_s", "/s", readable::number),
+        ("_bytes", "", readable::bytes),
+        ("_mb", "", |mb| readable::bytes(mb * 1e6)),
+        ("_percent", "", |percent| format!("{percent}%")),
+        ("_ms", "", readable::duration),
+        ("_s", "", |seconds| readable::duration(seconds * 1e3)),
+    ];
+    let unit = UNITS.iter().find(|(suffix, ..)| name.ends_with(suffix));
+    let title = unit
+        .map_or(name.to_owned(), |(suffix, kept, _)| format!("{}{kept}", &name[..name.len() - suffix.len()]));
+    let cell = |value: &&Value| match (value, unit.zip(value.as_f64())) {
+        (Value::Null, _) => "-".to_owned(),
+        (Value::String(text), _) => readable::time(text).map_or_else(
+            || text.replace(|c: char| c.is_control() && c != '\n', " "),
+            |time| time.replace(' ', "T") + "Z",
+        ),
+        (_, Some(((.., show), number))) => show(number).replace(' ', ""),
+        (other, None) => other.to_string(),
+    };
+    [title.to_uppercase()].into_iter().chain(values.iter().map(cell)).collect()
+}
+
+/// Breaks between words, and within one that is longer than a line.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    for mut rest in text.lines() {
+        while let Some((end, next)) = rest.char_indices().nth(width) {
+            let at =
+                if next == ' ' { end } else { rest[..end].rfind(' ').filter(|at| *at > 0).unwrap_or(end) };
+            lines.push(rest[..at].to_owned());
+            rest = rest[at..].trim_start();
+        }
+        lines.push(rest.to_owned());
+    }
+    lines
+}
+
+/// The text, and how many columns with values it lacks. `None` for a result that must be shown whole, like a password.
+pub fn fit(names: &[String], rows: &[Vec<Value>], room: usize) -> Option<(String, usize)> {
+    let is_list = |spec: &&quorate_admin::statements::StatementSpec| {
+        let (columns, changes_nothing) =
+            (spec.columns(), spec.words[0] == "SHOW" || spec.permission.role == OperatorRole::Viewer);
+        // A node of another release has fewer columns, or more.
+        (changes_nothing || ["REBALANCE", "CHECK"].contains(&spec.words[0]))
+            && columns.len().min(names.len()) > 2
+            && columns.iter().zip(names).all(|(column, name)| column.name == name)
+    };
+    let statement = STATEMENTS.iter().find(is_list)?.words.join(" ");
+    let ranked: Vec<usize> = match CHOSEN.iter().find(|(known, _)| *known == statement) {
+        Some((_, chosen)) => {
+            chosen.split(' ').filter_map(|name| names.iter().position(|known| known == name)).collect()
+        }
+        None => {
+            let mut all = Vec::from_iter(0..names.len());
+            all.sort_by_key(|at| *at > 2 && !["state", "detail", "reason"].contains(&names[*at].as_str()));
+            all
+        }
+    };
+    Some(lay_out(names, rows, ranked, room))
+}
+
+/// Takes the `ranked` columns in their order, as far as they fit.
+pub fn lay_out(names: &[String], rows: &[Vec<Value>], ranked: Vec<usize>, room: usize) -> (String, usize) {
+    let has_values = |at: &usize| rows.is_empty() || rows.iter().any(|row| !row[*at].is_null());
+    let (mut shown, mut left) = (Vec::<FittedColumn>::new(), room + GAP);
+    for at in ranked.into_iter().filter(has_values) {
+        let cells = readable_column(&names[at], &Vec::from_iter(rows.iter().map(|row| &row[at])));
+        let width =
+            cells.iter().flat_map(|cell| cell.lines()).map(|line| line.chars().count()).max().unwrap_or(1);
+        let least = width.min(WRAPPED_WIDTH).min(room.max(1));
+        if let Some(rest) = left.checked_sub(least + GAP) {
+            shown.push(FittedColumn { at, cells, width, least });
+            left = rest;
+        }
+    }
+    for column in &mut shown {
+        let more = left.min(column.width - column.least);
+        (column.width, left) = (column.least + more, left - more);
+    }
+    shown.sort_by_key(|column| column.at);
+    let mut lines = Vec::new();
+    for row in 0..=rows.len() {
+        let cells = Vec::from_iter(shown.iter().map(|column| wrap(&column.cells[row], column.width)));
+        for line in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
+            let padded = |(cell, column): (&Vec<String>, &FittedColumn)| {
+                format!("{:1$}", cell.get(line).map_or("", String::as_str), column.width + GAP)
+            };
+            lines.push(String::from_iter(cells.iter().zip(&shown).map(padded)).trim_end().to_owned());
+        }
+    }
+    (lines.join("\n"), (0..names.len()).filter(has_values).count() - shown.len())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use quorate_admin::statements::spec_of;
+
+    fn names(statement: &str) -> Vec<String> {
+        let spec = spec_of(&Vec::from_iter(statement.split(' '))).unwrap();
+        spec.columns().iter().map(|column| column.name.to_owned()).collect()
+    }
+
+    #[test]
+    fn every_list_fits_and_a_secret_is_never_cut() {
+        for (statement, chosen) in CHOSEN {
+            assert!(
+                chosen.split(' ').all(|name| names(statement).iter().any(|known| known == name)),
+                "{statement}"
+            );
+        }
+        for spec in STATEMENTS.iter().filter(|spec| spec.words[0] == "SHOW" && spec.columns().len() > 2) {
+            let names = names(&spec.words.join(" "));
+            let rows = [vec![Value::from("ä sentence ".repeat(20) + &"x".repeat(200)); names.len()]];
+            for room in [1, 40, 80, 200] {
+                let (text, _) = fit(&names, &rows, room).unwrap();
+                assert!(
+                    text.lines().all(|line| line.chars().count() <= room) && text.contains('x'),
+                    "{text}"
+                );
+            }
+        }
+        for statement in [
+            "CREATE API TOKEN",
+            "CREATE TOKEN",
+            "GRANT SUPERUSER",
+            "GRANT LOGIN",
+            "CREATE REGION",
+            "ROTATE CA",
+        ] {
+            assert_eq!(fit(&names(statement), &[], 80), None, "{statement}");
+        }
+    }
+
+    #[test]
+    fn numbers_have_units_and_empty_columns_go() {
+        let names = names("SHOW DATABASES");
+        let value = |name: &String| match name.as_str() {
+            "server" | "epoch" => "shop".into(),
+            "size_bytes" => (3 << 20).into(),
+            _ => Value::Null,
+        };
+        assert_eq!(
+            fit(&names, &[names.iter().map(value).collect()], 80).unwrap(),
+            ("SERVER  SIZE\nshop    3MB".to_owned(), 1)
+        );
+    }
+}

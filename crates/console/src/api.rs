@@ -1,0 +1,195 @@
+//! The HTTP API: one statement for each request, and its result as JSON. See docs/api.md.
+
+use crate::answer::StatementAnswer;
+use crate::guard::{header, read_body};
+use crate::openapi;
+use crate::peer::HttpPeer;
+use crate::state::Console;
+use axum::Extension;
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use quorate_admin::auth::HttpCredentials;
+use quorate_admin::language::lexer::AdminToken;
+use quorate_admin::result::ResultValue;
+use quorate_model::SqlError;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct ApiRequest {
+    statement: Option<String>,
+    arguments: Option<String>,
+    parameters: Vec<Value>,
+}
+
+fn credentials(headers: &HeaderMap) -> Option<HttpCredentials> {
+    let (scheme, value) = header(headers, "authorization")?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(HttpCredentials::Token(value.trim().to_owned()));
+    }
+    let pair = STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (user, password) = std::str::from_utf8(&pair).ok()?.split_once(':')?;
+    Some(HttpCredentials::Password { user: user.to_owned(), password: password.to_owned() })
+}
+
+fn parameter(value: Value) -> Result<AdminToken, SqlError> {
+    match value {
+        Value::String(text) if !text.contains('\0') => Ok(AdminToken::Text(text)),
+        Value::Number(number) => {
+            Ok(number.as_u64().map_or_else(|| AdminToken::Text(number.to_string()), AdminToken::Number))
+        }
+        _ => Err(SqlError::invalid_value("a parameter is a number, or a string without NUL")),
+    }
+}
+
+/// The statement of a request, and its parameters.
+fn read(is_get: bool, path: &str, body: &[u8]) -> Result<(String, Vec<AdminToken>), SqlError> {
+    const EXAMPLE: &str =
+        r#"Post JSON such as {"statement": "SHOW SERVER $1", "parameters": ["shop"]} to /api/v1/execute."#;
+    let invalid = |why: &str| SqlError::invalid_value(why).hint(EXAMPLE);
+    let request = match body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body) {
+        [] => ApiRequest::default(),
+        // The parser's own message may repeat a password.
+        body => serde_json::from_slice(body).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            invalid(&format!("the body is not JSON, or has a wrong field, at line {line} column {column}"))
+        })?,
+    };
+    let spec = openapi::documented().find(|spec| openapi::path(spec) == path);
+    let statement = match (spec, request.statement, request.arguments) {
+        (None, ..) if path != openapi::EXECUTE => {
+            return Err(
+                SqlError::unknown_object("the API has no such path").hint("/api/v1/openapi.json lists them.")
+            );
+        }
+        _ if is_get && !spec.is_some_and(openapi::takes_get) => return Err(invalid("this path takes POST")),
+        (Some(spec), None, arguments) => {
+            format!("{} {}", spec.words.join(" "), arguments.unwrap_or_default())
+        }
+        (None, Some(statement), None) => statement,
+        _ => {
+            return Err(invalid(
+                "/api/v1/execute takes the field \"statement\", and the other paths \"arguments\"",
+            ));
+        }
+    };
+    if statement.contains('\0') {
+        return Err(invalid("a statement has no NUL"));
+    }
+    Ok((statement, request.parameters.into_iter().map(parameter).collect::<Result<_, _>>()?))
+}
+
+pub async fn serve(
+    Extension(console): Extension<Arc<Console>>,
+    Extension(peer): Extension<HttpPeer>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let mut is_logged_in = false;
+    let answer = async {
+        let missing = || {
+            SqlError::wrong_password("the API needs a login")
+                .hint("Send Authorization: Bearer with an API token, or Basic with an operator's password.")
+        };
+        let caller =
+            console.admin.log_in_over_http(peer.address, credentials(&headers).ok_or_else(missing)?).await?;
+        is_logged_in = true;
+        if uri.query().is_some() || ![Method::GET, Method::POST].contains(&method) {
+            return Err(SqlError::not_supported("the API takes GET or POST, without a query string")
+                .hint("Post the arguments as JSON."));
+        }
+        let (statement, parameters) = read(method == Method::GET, uri.path(), &read_body(body).await?)?;
+        Ok(console.clone().begin(caller, &peer)?.run(&statement, &parameters).await)
+    };
+    let answer = answer.await.unwrap_or_else(StatementAnswer::from);
+    // Other limits have the same SQLSTATE, but do not pass by waiting.
+    let is_slowed = !is_logged_in && answer.status() == StatusCode::CONFLICT;
+    (if is_slowed { StatusCode::TOO_MANY_REQUESTS } else { answer.status() }, answer).into_response()
+}
+
+fn message(of: &SqlError) -> Value {
+    let SqlError { severity, code, message, detail, hint, position } = of;
+    json!({ "severity": severity, "code": code, "message": message, "detail": detail, "hint": hint, "position": position })
+}
+
+fn value(of: &ResultValue) -> Value {
+    match of {
+        ResultValue::Null => Value::Null,
+        ResultValue::Text(text) => text.as_str().into(),
+        ResultValue::Int(number) => (*number).into(),
+        ResultValue::Bool(truth) => (*truth).into(),
+        ResultValue::Float(number) => (*number).into(),
+    }
+}
+
+impl IntoResponse for StatementAnswer {
+    fn into_response(self) -> Response {
+        let notices = Vec::from_iter(self.notices.iter().map(message));
+        let columns = self
+            .columns
+            .iter()
+            .map(|column| json!({ "name": column.name, "type": openapi::type_of(column) }));
+        let rows = self.values.iter().map(|row| {
+            Map::from_iter(
+                self.columns.iter().zip(row).map(|(column, of)| (column.name.to_owned(), value(of))),
+            )
+        });
+        let body = match &self.error {
+            Some(error) => json!({ "error": message(error), "notices": notices }),
+            None => {
+                json!({ "tag": self.tag, "columns": Vec::from_iter(columns), "rows": Vec::from_iter(rows), "notices": notices })
+            }
+        };
+        let mut response = (self.status(), axum::Json(body)).into_response();
+        if self.status() == StatusCode::UNAUTHORIZED {
+            // With Basic, a browser would ask for a password, and then send it by itself.
+            response.headers_mut().insert("www-authenticate", HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use quorate_admin::parser::parse_bound;
+
+    #[test]
+    fn every_statement_has_a_path_that_takes_its_example() {
+        let document = openapi::document();
+        assert_eq!(document["paths"].as_object().unwrap().len(), openapi::documented().count() + 1);
+        for spec in openapi::documented() {
+            let operation = &document["paths"][openapi::path(spec)]["post"];
+            let body = operation["requestBody"]["content"]["application/json"]["example"].to_string();
+            let (statement, _) = read(false, &openapi::path(spec), body.as_bytes()).unwrap();
+            assert_eq!(statement.trim(), spec.example);
+            assert_eq!(parse_bound(&statement, &[]).unwrap().columns(), spec.columns(), "{statement}");
+        }
+    }
+
+    #[test]
+    fn a_get_changes_nothing_and_no_error_repeats_a_value() {
+        assert!(
+            read(true, "/api/v1/show-nodes", b"").is_ok() && read(true, "/api/v1/rebalance", b"").is_err()
+        );
+        for body in [
+            r#"{"parameters": "secret"}"#,
+            r#"{"statement": "x", "parameters": [["secret"]]}"#,
+            "secret",
+            r#"{"secret": 1}"#,
+        ] {
+            assert!(
+                !format!("{:?}", read(false, openapi::EXECUTE, body.as_bytes()).unwrap_err())
+                    .contains("secret")
+            );
+        }
+    }
+}

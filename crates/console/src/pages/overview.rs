@@ -1,0 +1,110 @@
+//! Is anything wrong, and what do I do?
+
+use super::advice::{explanation, next_step};
+use super::events::{event_list, operation_table};
+use super::frame::ConsolePage;
+use super::parts::{badge, counted, database_link, failure, messages, node_link, table, tenant_link};
+use super::visit::PageVisit;
+use crate::answer::{AnswerRow, StatementAnswer};
+use maud::{Markup, html};
+
+const PROBLEMS: usize = 20;
+const EVENTS: usize = 6;
+
+fn tile(link: &str, title: &str, figure: String, remark: String) -> Markup {
+    html! { a.card.tile href=(link) { span { (title) } strong { (figure) } span.quiet { (remark) } } }
+}
+
+fn tiles(
+    status: &StatementAnswer,
+    nodes: &StatementAnswer,
+    databases: &StatementAnswer,
+    availability: &StatementAnswer,
+) -> Markup {
+    let alive = nodes.rows().filter(|node| node.text("state") == "alive").count();
+    let in_phase = |phase: &str| databases.rows().filter(|database| database.text("phase") == phase).count();
+    let failing = status
+        .rows()
+        .filter(|row| row.text("subject") == "database" && row.text("severity") == "critical")
+        .count();
+    let working =
+        databases.values.len().saturating_sub(failing + in_phase("creating") + in_phase("dropping"));
+    let sum = |column: &str| {
+        databases.rows().filter_map(|database| database.number(column)).fold(0.0, |sum, part| sum + part)
+    };
+    let of_servers = |column: &str| {
+        availability
+            .rows()
+            .filter(|row| row.text("database").is_empty())
+            .filter_map(|row| row.number(column))
+            .fold(0.0, |sum, part| sum + part)
+    };
+    // Rounded down, so that 100 means no interruption.
+    let percent = (1e5 * (1.0 - of_servers("unavailable_s") / of_servers("measured_s"))).floor() / 1e3;
+    let percent = if percent.is_finite() { format!("{percent} %") } else { "–".to_owned() };
+    html! {
+        div.tiles {
+            (tile("/console/nodes", "Nodes alive", format!("{alive} of {}", nodes.values.len()), counted(nodes.values.len() - alive, "is missing", "are missing")))
+            (tile("/console/databases", "Databases in service", format!("{working} of {}", databases.values.len()), format!("{} asleep", in_phase("asleep"))))
+            (tile("/console/tenants", "Sessions", sum("sessions").to_string(), format!("{} of data", quorate_admin::readable::bytes(sum("size_bytes")))))
+            (tile("/console/events", "Available this month", percent, counted(of_servers("interruptions") as usize, "interruption", "interruptions")))
+        }
+    }
+}
+
+fn problem_row(row: AnswerRow<'_>) -> Markup {
+    let [subject, name, severity, state] =
+        ["subject", "name", "severity", "state"].map(|column| row.text(column));
+    html! {
+        tr {
+            th scope="row" {
+                @if subject == "node" { (node_link(name)) } @else if name.contains('.') { (database_link(name)) } @else { (tenant_link(name)) }
+            }
+            td { (badge(severity, state)) }
+            td.words { (explanation(row)) }
+            td.words { (next_step(row).unwrap_or("Nothing.")) }
+        }
+    }
+}
+
+pub async fn page(visit: PageVisit) -> ConsolePage {
+    let [status, nodes, databases, availability, operations, events] = visit
+        .ask([
+            "SHOW STATUS",
+            "SHOW RING",
+            "SHOW DATABASES",
+            "SHOW AVAILABILITY",
+            "SHOW OPERATIONS",
+            "SHOW EVENTS",
+        ])
+        .await;
+    let running = Vec::from_iter(
+        operations.rows().filter(|row| ["running", "cancelling"].contains(&row.text("state"))),
+    );
+    let problems = status.values.len().saturating_sub(1);
+    let content = html! {
+        @if let Some(cluster) = status.rows().next() {
+            @let (severity, state) = (cluster.text("severity"), cluster.text("state"));
+            div class={ "card verdict " (severity) } {
+                h1 { "The cluster " @if state == "no majority" { "has " } @else { "is " } (state) }
+                p { (cluster.text("detail")) }
+                @if let Some(step) = next_step(cluster) { p { strong { (step) } } }
+            }
+        } @else { h1 { "Overview" } }
+        (messages(&status))
+        (failure(&[&nodes, &databases, &availability, &operations, &events]))
+        (tiles(&status, &nodes, &databases, &availability))
+        @if problems > 0 {
+            h2 { "Needs attention" }
+            (table("Problems", &["Name", "State", "What is wrong", "What to do"], html! { @for row in status.rows().skip(1).take(PROBLEMS) { (problem_row(row)) } }))
+            @if problems > PROBLEMS { p { (problems - PROBLEMS) " more. The " a href="/console/databases" { "list of databases" } " begins with the worst." } }
+        }
+        @if !running.is_empty() {
+            h2 { "Running operations" }
+            (operation_table(&running[..running.len().min(PROBLEMS)], &StatementAnswer::default()))
+        }
+        h2 { "Latest events" }
+        (event_list(events.rows().rev().take(EVENTS)))
+    };
+    visit.page("Overview", &status, content)
+}

@@ -1,0 +1,189 @@
+//! The console's pages, without a browser.
+
+use anyhow::{Context, ensure};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::driver::{HttpAnswer, http};
+use quorate_integration::{Cluster, ClusterOptions, binaries, nemesis, wait, with_cluster};
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+const VIEWS: [&str; 7] =
+    ["", "/nodes", "/databases", "/databases/demo.app", "/tenants", "/tenants/demo", "/events"];
+
+struct Visitor {
+    port: u16,
+    cookie: String,
+}
+
+impl Visitor {
+    async fn log_in(cluster: &Cluster, user: &str, password: &str) -> anyhow::Result<Visitor> {
+        let (port, form) =
+            (cluster.nodes()[0].http, format!("user={user}&password={password}&next=//elsewhere.example"));
+        let answer = http(port, "POST /console/login", &[], &form).await?;
+        ensure!(answer.head.lines().any(|line| line == "location: /console"), "{answer:?}");
+        let cookie = answer
+            .head
+            .split_once("set-cookie: ")
+            .and_then(|(_, rest)| rest.split(';').next())
+            .context("a cookie")?;
+        Ok(Visitor { port, cookie: format!("Cookie: {cookie}") })
+    }
+
+    async fn send(&self, request: &str, form: &str, status: u16) -> anyhow::Result<HttpAnswer> {
+        let answer = http(self.port, request, &[&self.cookie], form).await?;
+        ensure!(answer.status == status, "{request}: {answer:?}");
+        Ok(answer)
+    }
+
+    async fn page(&self, path: &str) -> anyhow::Result<String> {
+        Ok(self.send(&format!("GET /console{path}"), "", 200).await?.body)
+    }
+
+    async fn until(&self, path: &str, part: &str) -> anyhow::Result<()> {
+        wait::until(part, HEAL_LIMIT, async || {
+            self.page(path).await.map(|page| if page.contains(part) { Ok(()) } else { Err(page) })
+        })
+        .await
+    }
+}
+
+pub async fn healthy(cluster: &Cluster) -> anyhow::Result<()> {
+    let (admin, visitor) = (cluster.admin().await?, Visitor::log_in(cluster, "admin", "admin").await?);
+    visitor.until("", "The cluster is healthy").await?;
+    for view in VIEWS {
+        let page =
+            visitor.page(&format!("{view}?q=%22%3E%3Cscript%3Ealert")).await? + &visitor.page(view).await?;
+        ensure!(
+            page.contains("demo") && !page.contains("<script>alert") && !page.contains("No majority"),
+            "{page}"
+        );
+    }
+    visitor.until("/events", "&lt;script&gt;alert(1)").await?;
+    visitor.send("GET /console/databases/demo.%3Cb%3E", "", 404).await?;
+    for action in [
+        "switchover?target=demo.app",
+        "drain?target=n2",
+        "undrain?target=n2",
+        "rebalance",
+        "restore?target=demo.app",
+    ] {
+        visitor.page(&format!("/actions/{action}")).await?;
+    }
+
+    visitor.until("/actions/restore?target=demo.app&time=2+seconds+ago", "name=\"time\" value=\"20").await?;
+    visitor.until("/actions/drain?target=n2&goal=empty", "is not drained, and nothing was changed").await?;
+
+    const SWITCHOVER: &str = "POST /console/actions/switchover";
+    let forged =
+        http(visitor.port, SWITCHOVER, &[&visitor.cookie, "Sec-Fetch-Site: same-site"], "target=demo.app")
+            .await?;
+    ensure!(forged.status == 403 && forged.body.contains("other origins"), "{forged:?}");
+    admin.rows("CREATE OPERATOR watcher ROLE viewer PASSWORD 'p'").await?;
+    let viewer = wait::until("the viewer's login", HEAL_LIMIT, async || {
+        Ok(Visitor::log_in(cluster, "watcher", "p").await)
+    })
+    .await?;
+    ensure!(viewer.send(SWITCHOVER, "target=demo.app", 403).await?.body.contains("takes the role operator"));
+    for _ in 0..2 {
+        visitor.send(SWITCHOVER, "target=demo.app&key=twice", 200).await?;
+    }
+    visitor.until("/events", "data-step=\"promote\"").await?;
+    ensure!(
+        admin
+            .rows("SHOW OPERATIONS")
+            .await?
+            .iter()
+            .filter(|row| row.text("kind").is_ok_and(|kind| kind == "switchover"))
+            .count()
+            == 1
+    );
+
+    admin.rows("ALTER DATABASE demo.app SET sessions = 1").await?;
+    let app = cluster.nodes()[0].app();
+    let _only = wait::until("a session", HEAL_LIMIT, async || Ok(app.session().await)).await?;
+    wait::until("throttling in words", HEAL_LIMIT, async || {
+        let _ = app.session().await;
+        visitor
+            .page("/tenants/demo")
+            .await
+            .map(|page| if page.contains("its limit is 1 sessions") { Ok(()) } else { Err(page) })
+    })
+    .await?;
+    admin.rows("ALTER DATABASE demo.app RESET sessions").await?;
+
+    admin.rows("ALTER OPERATOR watcher PASSWORD 'q'").await?;
+    visitor.send("POST /console/logout", "", 303).await?;
+    for ended in [visitor, viewer] {
+        wait::until("the session's end", HEAL_LIMIT, async || Ok(ended.send("GET /console", "", 303).await))
+            .await?;
+    }
+    Ok(())
+}
+
+pub async fn without_majority(cluster: &Cluster) -> anyhow::Result<()> {
+    let has_work = |row: &quorate_integration::admin::AdminRow| {
+        row.text("transactions_per_s").is_ok_and(|rate| rate != "0")
+    };
+    let (admin, session) = (cluster.admin().await?, cluster.nodes()[0].app().session().await?);
+    wait::until("transactions in the history", HEAL_LIMIT, async || {
+        session.run("SELECT 1").await?;
+        admin
+            .rows("SHOW HISTORY demo.app")
+            .await
+            .map(|rows| if rows.iter().any(has_work) { Ok(()) } else { Err(rows) })
+    })
+    .await?;
+    for name in ["n2", "n3"] {
+        nemesis::kill_node(cluster, name)?;
+    }
+    let visitor = Visitor::log_in(cluster, "admin", "admin").await?;
+    visitor.until("", "The cluster has no majority").await?;
+    for page in futures::future::try_join_all(VIEWS.map(|view| visitor.page(view))).await? {
+        ensure!(page.contains("was last confirmed") && page.contains("demo"), "{page}");
+    }
+    Ok(())
+}
+
+/// Their `initdb` never ends, which is the cheapest way to have so many, and gives each a problem and an operation.
+#[test]
+#[ignore = "make test-all"]
+fn a_thousand_databases_come_in_pages() {
+    let programs = tempfile::tempdir().unwrap();
+    let (real, initdb, hold) = (
+        binaries::postgres("initdb").unwrap().with_file_name(""),
+        programs.path().join("initdb"),
+        programs.path().join("hold"),
+    );
+    for program in std::fs::read_dir(&real)
+        .unwrap()
+        .map(Result::unwrap)
+        .filter(|program| program.file_name() != "initdb")
+    {
+        std::os::unix::fs::symlink(program.path(), programs.path().join(program.file_name())).unwrap();
+    }
+    let script = format!(
+        "#!/bin/sh\n[ -e {} ] && exec sleep 600\nexec {}/initdb \"$@\"\n",
+        hold.display(),
+        real.display()
+    );
+    std::fs::write(&initdb, script).unwrap();
+    for path in [programs.path(), &initdb] {
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let (pg_bin, limit) = (Some(programs.path().to_owned()), Some(Duration::from_secs(600)));
+    with_cluster(ClusterOptions { nodes: 1, pg_bin, limit, ..ClusterOptions::default() }, async |cluster| {
+        let (admin, visitor) = (cluster.admin().await?, Visitor::log_in(cluster, "admin", "admin").await?);
+        std::fs::write(&hold, "")?;
+        for number in 1..1_000 {
+            admin.rows(&format!("CREATE DATABASE demo.d{number}")).await?;
+        }
+        for view in VIEWS {
+            let (began, bytes) = (std::time::Instant::now(), visitor.page(view).await?.len());
+            eprintln!("/console{view}: {bytes} bytes in {:?}", began.elapsed());
+            ensure!(bytes < 100_000);
+        }
+        ensure!(visitor.page("/databases?page=20").await?.contains("951 to 1000 of 1000"));
+        ensure!(visitor.page("/databases?q=D999").await?.matches("href=\"/console/databases/").count() == 1);
+        Ok(())
+    });
+}

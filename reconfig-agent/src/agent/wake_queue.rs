@@ -1,0 +1,104 @@
+//! Wakes the databases that this node's clients wait for a few at a time, the longest wait first. Pure.
+//!
+//! Dozens of instances that start at once miss their deadlines, and the elections that follow starve those that are awake.
+
+use quorate_model::sleep::WakeCause;
+use quorate_model::{Command, Database, DatabaseId, NodeId, PartitionMap};
+use std::collections::BTreeMap;
+
+/// Who waits repeats the request more often.
+const FORGOTTEN_MS: u64 = 2_000;
+/// Of one pass, because each adds up the memory of all databases on three nodes.
+const MAX_LOOKS: usize = 32;
+
+struct WakeRequest {
+    database: DatabaseId,
+    cause: WakeCause,
+    last_ms: u64,
+}
+
+#[derive(Default)]
+pub struct WakeQueue(Vec<WakeRequest>);
+
+impl WakeQueue {
+    pub fn request(&mut self, database: DatabaseId, cause: WakeCause, now_ms: u64) {
+        match self.0.iter_mut().find(|known| known.database == database) {
+            Some(known) if known.cause == WakeCause::Use => known.last_ms = now_ms,
+            Some(known) => (known.cause, known.last_ms) = (cause, now_ms),
+            None => self.0.push(WakeRequest { database, cause, last_ms: now_ms }),
+        }
+    }
+
+    /// What to propose, so that `at_once` databases wake on a node. A wake that is stuck leaves its place.
+    pub fn due(&mut self, map: &PartitionMap, at_once: usize, now_ms: u64) -> Vec<Command> {
+        self.0.retain(|request| {
+            now_ms < request.last_ms + FORGOTTEN_MS
+                && map.databases.get(&request.database).is_some_and(Database::is_asleep)
+        });
+        let is_waking = |database: &&Database| {
+            !database.is_asleep() && !database.is_falling_asleep() && map.is_dormant(database, now_ms)
+        };
+        let mut waking = BTreeMap::<NodeId, usize>::new();
+        let (mut commands, mut looks) = (Vec::new(), 0..MAX_LOOKS);
+        for (request, database) in
+            self.0.iter().filter_map(|request| Some((request, map.databases.get(&request.database)?)))
+        {
+            let nodes = || database.replicas.values().map(|replica| replica.node);
+            let count = |node| map.databases.on_node(node).filter(is_waking).count();
+            if nodes().any(|node| *waking.entry(node).or_insert_with(|| count(node)) >= at_once)
+                || looks.next().is_none()
+            {
+                continue;
+            }
+            let command = map.wake(database, request.cause, now_ms);
+            // A refusal for memory starts nothing.
+            if let Some(Command::Reconfigure { .. }) = command {
+                nodes().for_each(|node| *waking.entry(node).or_default() += 1);
+            }
+            commands.extend(command);
+        }
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use quorate_model::{NodeRecord, Phase};
+
+    #[test]
+    fn a_crowd_wakes_in_the_order_of_its_arrival() {
+        let (mut map, mut queue, placement) =
+            (PartitionMap::default(), WakeQueue::default(), vec![NodeId(1), NodeId(2)]);
+        placement
+            .iter()
+            .for_each(|node| _ = map.apply(Command::RegisterNode(NodeRecord::sample(*node))).unwrap());
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+            .unwrap();
+        let ids = ["a", "b", "c", "d", "e"].map(|name| {
+            map.apply(Command::CreateDatabase {
+                server: "s".into(),
+                name: name.into(),
+                placement: placement.clone(),
+                now_ms: 0,
+            })
+            .unwrap();
+            let asleep = Database { phase: Phase::Asleep, ..map.database_named("s", name).unwrap().clone() };
+            map.databases.insert(asleep.id, asleep);
+            map.database_named("s", name).unwrap().id
+        });
+        let mut asleep_after = |waiting: &[DatabaseId], now_ms| {
+            waiting.iter().rev().for_each(|id| queue.request(*id, WakeCause::Use, now_ms));
+            map.apply(Command::Batch(queue.due(&map, 2, now_ms))).unwrap();
+            ids.map(|id| map.databases[&id].is_asleep())
+        };
+        assert_eq!(asleep_after(&ids, 0), [true, true, true, false, false]);
+        assert_eq!(asleep_after(&ids, 9_000), [true, true, true, false, false]);
+        assert_eq!(
+            asleep_after(&ids[..1], 20_000),
+            [false, true, true, false, false],
+            "the others have left"
+        );
+    }
+}
