@@ -57,8 +57,11 @@ impl Executor {
                 let (needed, role) = (needed.name(), role.name());
                 let message =
                     format!("permission denied: this takes the role {needed}, and \"{name}\" has {role}");
-                return Err(SqlError::permission_denied(message)
-                    .hint("An admin can change that with ALTER OPERATOR."));
+                let hint = match caller.token {
+                    Some(_) => "An admin can make another token with CREATE API TOKEN.",
+                    None => "An admin can change that with ALTER OPERATOR.",
+                };
+                return Err(SqlError::permission_denied(message).hint(hint));
             }
             if feature.is_some() {
                 session.current_map().await?.require(feature, "this statement")?;

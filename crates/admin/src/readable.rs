@@ -33,6 +33,11 @@ pub fn time(iso8601: &str) -> Option<String> {
     Some(time.format("%Y-%m-%d %H:%M:%S").to_string())
 }
 
+/// For the beginning of a range, so that what is shown lies within it.
+pub fn time_rounded_up(iso8601: &str) -> Option<String> {
+    time(&(chrono::DateTime::parse_from_rfc3339(iso8601).ok()? + chrono::TimeDelta::seconds(1)).to_rfc3339())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -57,7 +57,7 @@ fn read(is_get: bool, path: &str, body: &[u8]) -> Result<(String, Vec<AdminToken
         // The parser's own message may repeat a password.
         body => serde_json::from_slice(body).map_err(|error| {
             let (line, column) = (error.line(), error.column());
-            invalid(&format!("the body is not JSON, or has a wrong field, at line {line} column {column}"))
+            invalid(&format!("the body is wrong at line {line} column {column}: it must be JSON with the text \"statement\" or \"arguments\", and the list \"parameters\""))
         })?,
     };
     let spec = openapi::documented().find(|spec| openapi::path(spec) == path);

@@ -56,7 +56,7 @@ pub fn bind(lexemes: Vec<Lexeme>, values: &[AdminToken]) -> Result<Vec<Lexeme>, 
     }
     match is_used.iter().position(|is_used| !is_used) {
         Some(index) => Err(SqlError::syntax(format!("the statement does not use parameter ${}", index + 1))
-            .hint("Write it without quotes, as in PASSWORD $1.")),
+            .hint("Leave it out, or write it where its value belongs, without quotes.")),
         None => Ok(bound),
     }
 }

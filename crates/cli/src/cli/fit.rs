@@ -6,10 +6,11 @@ use quorate_model::OperatorRole;
 use serde_json::Value;
 
 /// A column of sentences wraps at this width before another column has to go.
-const WRAPPED_WIDTH: usize = 32;
+const WRAPPED_WIDTH: usize = 20;
 const GAP: usize = 2;
 
 /// The columns of the wide lists that are shown, the most important first. They keep the order of their statement.
+/// Those after a `+` stand in parentheses within the first.
 const CHOSEN: [(&str, &str); 10] = [
     (
         "SHOW NODES",
@@ -20,7 +21,7 @@ const CHOSEN: [(&str, &str); 10] = [
         "server database phase primary secondaries size_bytes sessions open warning kept_awake_by postgres",
     ),
     ("SHOW REPLICAS", "server database node role state lag_bytes reason progress replica replay_lag_ms"),
-    ("SHOW EVENTS", "time event reason database outcome total_ms operator"),
+    ("SHOW EVENTS", "time event reason+total_ms+outcome+operator database"),
     ("SHOW OPERATIONS", "operation kind database state error step started"),
     ("SHOW SESSIONS", "session server database state role state_ms statement client wait_event node"),
     ("SHOW THROTTLE", "tenant resource use at_most mode promised since incidents node"),
@@ -95,31 +96,45 @@ pub fn fit(names: &[String], rows: &[Vec<Value>], room: usize) -> Option<(String
             && columns.iter().zip(names).all(|(column, name)| column.name == name)
     };
     let statement = STATEMENTS.iter().find(is_list)?.words.join(" ");
-    let ranked: Vec<usize> = match CHOSEN.iter().find(|(known, _)| *known == statement) {
+    let position = |name: &str| names.iter().position(|known| known == name);
+    let ranked: Vec<Vec<usize>> = match CHOSEN.iter().find(|(known, _)| *known == statement) {
         Some((_, chosen)) => {
-            chosen.split(' ').filter_map(|name| names.iter().position(|known| known == name)).collect()
+            chosen.split(' ').map(|parts| parts.split('+').filter_map(position).collect()).collect()
         }
         None => {
             let mut all = Vec::from_iter(0..names.len());
             all.sort_by_key(|at| *at > 2 && !["state", "detail", "reason"].contains(&names[*at].as_str()));
-            all
+            all.into_iter().map(|at| vec![at]).collect()
         }
     };
     Some(lay_out(names, rows, ranked, room))
 }
 
 /// Takes the `ranked` columns in their order, as far as they fit.
-pub fn lay_out(names: &[String], rows: &[Vec<Value>], ranked: Vec<usize>, room: usize) -> (String, usize) {
+pub fn lay_out(
+    names: &[String],
+    rows: &[Vec<Value>],
+    ranked: Vec<Vec<usize>>,
+    room: usize,
+) -> (String, usize) {
     let has_values = |at: &usize| rows.is_empty() || rows.iter().any(|row| !row[*at].is_null());
     let (mut shown, mut left) = (Vec::<FittedColumn>::new(), room + GAP);
-    for at in ranked.into_iter().filter(has_values) {
-        let cells = readable_column(&names[at], &Vec::from_iter(rows.iter().map(|row| &row[at])));
+    let column = |at: usize| readable_column(&names[at], &Vec::from_iter(rows.iter().map(|row| &row[at])));
+    let mut lacking = (0..names.len()).filter(has_values).count();
+    for parts in ranked.into_iter().map(|parts| Vec::from_iter(parts.into_iter().filter(has_values))) {
+        let [at, ref others @ ..] = parts[..] else { continue };
+        let (mut cells, others) = (column(at), Vec::from_iter(others.iter().map(|other| column(*other))));
+        for (row, cell) in cells.iter_mut().enumerate().skip(1) {
+            let more =
+                Vec::from_iter(others.iter().map(|other| other[row].as_str()).filter(|text| *text != "-"));
+            cell.extend((!more.is_empty()).then(|| format!(" ({})", more.join(", "))));
+        }
         let width =
             cells.iter().flat_map(|cell| cell.lines()).map(|line| line.chars().count()).max().unwrap_or(1);
         let least = width.min(WRAPPED_WIDTH).min(room.max(1));
         if let Some(rest) = left.checked_sub(least + GAP) {
             shown.push(FittedColumn { at, cells, width, least });
-            left = rest;
+            (left, lacking) = (rest, lacking - parts.len());
         }
     }
     for column in &mut shown {
@@ -137,7 +152,7 @@ pub fn lay_out(names: &[String], rows: &[Vec<Value>], ranked: Vec<usize>, room: 
             lines.push(String::from_iter(cells.iter().zip(&shown).map(padded)).trim_end().to_owned());
         }
     }
-    (lines.join("\n"), (0..names.len()).filter(has_values).count() - shown.len())
+    (lines.join("\n"), lacking)
 }
 
 #[cfg(test)]
@@ -155,7 +170,7 @@ mod tests {
     fn every_list_fits_and_a_secret_is_never_cut() {
         for (statement, chosen) in CHOSEN {
             assert!(
-                chosen.split(' ').all(|name| names(statement).iter().any(|known| known == name)),
+                chosen.split([' ', '+']).all(|name| names(statement).iter().any(|known| known == name)),
                 "{statement}"
             );
         }
@@ -194,5 +209,18 @@ mod tests {
             fit(&names, &[names.iter().map(value).collect()], 80).unwrap(),
             ("SERVER  SIZE\nshop    3MB".to_owned(), 1)
         );
+    }
+
+    #[test]
+    fn an_order_keeps_its_outcome_and_its_duration() {
+        let names = names("SHOW EVENTS");
+        let value = |name: &String| match name.as_str() {
+            "time" => "2026-12-18T14:02:11.500Z".into(),
+            "outcome" => "denied".into(),
+            "total_ms" => 524.into(),
+            _ => "some words of another column".into(),
+        };
+        let (text, _) = fit(&names, &[names.iter().map(value).collect()], 90).unwrap();
+        assert!(text.contains("524ms") && text.contains("denied"), "{text}");
     }
 }

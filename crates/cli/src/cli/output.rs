@@ -50,7 +50,12 @@ impl OutputTable {
     /// Sentences are wrapped if all columns then fit the terminal.
     pub fn to_text(&self) -> String {
         let wrapped = terminal_width().map(|room| {
-            super::fit::lay_out(&self.columns, &self.rows, (0..self.columns.len()).collect(), room)
+            super::fit::lay_out(
+                &self.columns,
+                &self.rows,
+                (0..self.columns.len()).map(|at| vec![at]).collect(),
+                room,
+            )
         });
         wrapped
             .filter(|(_, lacking)| *lacking == 0)

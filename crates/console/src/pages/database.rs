@@ -61,7 +61,7 @@ fn last_hour(history: &StatementAnswer) -> Markup {
     }
 }
 
-fn backups(backup: Option<AnswerRow<'_>>) -> Markup {
+fn backups(backup: Option<AnswerRow<'_>>, is_asleep: bool) -> Markup {
     let Some(backup) = backup.filter(|backup| backup.text("state") != "none") else {
         return html! { p { (badge("degraded", "none")) " It has no archive. " code { "ALTER CLUSTER SET archive = …" } " begins one." } };
     };
@@ -69,8 +69,8 @@ fn backups(backup: Option<AnswerRow<'_>>) -> Markup {
     html! {
         dl {
             dt { "Archive" } dd { (badge(match state { "ok" => "ok", "starting" => "note", _ => "degraded" }, state)) " " (backup.text("detail")) }
-            dt { "Restorable from" } dd { (time(backup.text("restorable_from"))) }
-            dt { "Until" } dd { (time(backup.text("restorable_until"))) }
+            dt { "Restorable from" } dd { (readable::time_rounded_up(backup.text("restorable_from")).unwrap_or("–".to_owned())) }
+            dt { "Until" } dd { @if is_asleep && state == "ok" { "its last commit before it fell asleep" } @else { (time(backup.text("restorable_until"))) } }
             @if !backup.text("gaps").is_empty() { dt { "Except" } dd { (backup.text("gaps")) } }
             dt { "Last restore test" } dd { (time(backup.text("proved"))) }
         }
@@ -144,7 +144,7 @@ pub async fn page(visit: PageVisit, Path(name): Path<String>) -> (StatusCode, Co
         h2 { "The last hour" }
         (last_hour(&history))
         div.columns {
-            div { h2 { "Backups" } div.card { @if database.text("phase") == "following" { p { "The region that owns it archives it." } } @else if backup.error.is_some() { (failure(&[&backup])) } @else { (backups(backup.rows().find(|row| !["dropped", "ended", "purged"].contains(&row.text("state"))))) } } }
+            div { h2 { "Backups" } div.card { @if database.text("phase") == "following" { p { "The region that owns it archives it." } } @else if backup.error.is_some() { (failure(&[&backup])) } @else { (backups(backup.rows().find(|row| !["dropped", "ended", "purged"].contains(&row.text("state"))), database.text("phase") == "asleep")) } } }
             div { h2 { "Connect" } div.card { (connect(&visit, database)) } }
         }
         @if !events.is_empty() { h2 { "Latest events" } (event_list(events.into_iter())) }

@@ -57,7 +57,7 @@ pub fn operation_table(operations: &[AnswerRow<'_>], replicas: &StatementAnswer)
                 td { (database_link(database)) }
                 td { (badge(match state { "done" => "ok", "failed" => "critical", "cancelled" => "", _ => "note" }, state)) }
                 td.words {
-                    (operation.text("step"))
+                    @if state != "done" { (operation.text("step")) }
                     @if !operation.text("error").is_empty() { ": " (operation.text("error")) }
                     @for replica in copying.iter().filter(|replica| state == "running" && replica.database() == database) {
                         div.quiet { (replica.text("node")) ": " (replica.text("progress")) }

@@ -33,6 +33,7 @@ pub fn router() -> Router {
         .route("/console/tenants/{name}", get(tenants::one))
         .route("/console/events", get(events::page))
         .route("/console/actions/{action}", get(actions::check).post(actions::run))
+        .route("/console/{*other}", get(overview::not_found))
         .route("/console/login", get(login::form).post(login::log_in))
         .route("/console/logout", post(login::log_out))
         .route(

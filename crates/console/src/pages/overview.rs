@@ -6,6 +6,7 @@ use super::frame::ConsolePage;
 use super::parts::{badge, counted, database_link, failure, messages, node_link, table, tenant_link};
 use super::visit::PageVisit;
 use crate::answer::{AnswerRow, StatementAnswer};
+use axum::http::StatusCode;
 use maud::{Markup, html};
 
 const PROBLEMS: usize = 20;
@@ -107,4 +108,10 @@ pub async fn page(visit: PageVisit) -> ConsolePage {
         (event_list(events.rows().rev().take(EVENTS)))
     };
     visit.page("Overview", &status, content)
+}
+
+pub async fn not_found(visit: PageVisit) -> (StatusCode, ConsolePage) {
+    let [status] = visit.ask(["SHOW STATUS"]).await;
+    let content = html! { h1 { "No such page" } p { "Choose a view above. Each list has a search." } };
+    (StatusCode::NOT_FOUND, visit.page("No such page", &status, content))
 }

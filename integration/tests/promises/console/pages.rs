@@ -73,6 +73,18 @@ pub async fn healthy(cluster: &Cluster) -> anyhow::Result<()> {
     visitor.until("/actions/restore?target=demo.app&time=2+seconds+ago", "name=\"time\" value=\"20").await?;
     visitor.until("/actions/drain?target=n2&goal=empty", "is not drained, and nothing was changed").await?;
 
+    let page = visitor.page("/databases/demo.app").await?;
+    let earliest = page
+        .split_once("Restorable from</dt><dd>")
+        .and_then(|(_, rest)| rest.get(..19))
+        .context("a range")?;
+    let restore =
+        format!("/actions/restore?target=demo.app&copy=demo.early&time={}", earliest.replace(' ', "+"));
+    visitor.until(&restore, "It takes about").await?;
+    visitor.until(&restore, "TO demo.early AS OF").await?;
+    visitor.until("/actions/restore?target=demo.app&time=soon", "id=\"run\" disabled").await?;
+    ensure!(visitor.send("GET /console/nodes/n1", "", 404).await?.body.contains("No such page"));
+
     const SWITCHOVER: &str = "POST /console/actions/switchover";
     let forged =
         http(visitor.port, SWITCHOVER, &[&visitor.cookie, "Sec-Fetch-Site: same-site"], "target=demo.app")

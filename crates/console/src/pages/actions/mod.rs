@@ -55,7 +55,7 @@ pub async fn check(visit: PageVisit, Path(action): Path<String>) -> Response {
             @for (name, value) in &fields.0 { input type="hidden" name=(name) value=(value); }
             @if let Some(needed) = lacking { p.message.degraded { "This takes the role " (needed.name()) ", and you have " (visit.role.name()) "." } }
             p.message.note id="changed" role="status" hidden { "The options have changed. Check again first." }
-            button.primary id="run" disabled[lacking.is_some()] { "Run this statement" }
+            button.primary id="run" disabled[lacking.is_some() || found.error.is_some()] { "Run this statement" }
         }
     };
     visit.page(&title, &status, content).into_response()

@@ -38,7 +38,9 @@ pub fn of(action: &str, fields: &FormFields) -> Option<ActionStatements> {
             ("Rebalance".to_owned(), statement.clone(), format!("{statement} DRY RUN"))
         }
         "restore" => {
-            let copy = format!("{}.{}", quoted(target.split('.').next()?), quoted(fields.get("copy")));
+            let (server, name) =
+                fields.get("copy").split_once('.').unwrap_or((target.split('.').next()?, fields.get("copy")));
+            let copy = format!("{}.{}", quoted(server), quoted(name));
             let statement =
                 format!("RESTORE DATABASE {database} TO {copy}{}", clause("AS OF", "time", quote::text));
             (
