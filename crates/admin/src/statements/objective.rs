@@ -47,7 +47,7 @@ pub async fn tell_of_budget(
     {
         let used: u64 = map
             .databases_of(server.id)
-            .filter_map(|database| budget_use(&map, database, term, &reports))
+            .filter_map(|database| budget_use(map, database, term, &reports))
             .sum();
         if budget.get(term).is_some_and(|limit| used > limit) {
             session
