@@ -162,7 +162,7 @@ pub async fn without_majority(cluster: &Cluster) -> anyhow::Result<()> {
 fn a_thousand_databases_come_in_pages() {
     let programs = tempfile::tempdir().unwrap();
     let (real, initdb, hold) = (
-        binaries::postgres("initdb").unwrap().with_file_name(""),
+        binaries::postgres("initdb").unwrap().canonicalize().unwrap().with_file_name(""),
         programs.path().join("initdb"),
         programs.path().join("hold"),
     );
