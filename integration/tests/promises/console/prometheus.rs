@@ -98,6 +98,11 @@ impl Prometheus {
             }));
         }
         ensure!(queries.len() > 40, "{queries:?}");
+        // These come late too: PostgreSQL publishes a backend's counters once a second, and the page is cached.
+        queries.extend([
+            r#"count(pg_stat_database_tup_inserted{datname="app", role="primary"} > 0) == 1"#.to_owned(),
+            "count(pg_up == 1) == 3".to_owned(),
+        ]);
         cluster.admin().await?.rows("ALTER DATABASE demo.app SET storage = '1GB'").await?;
         let session = cluster.nodes()[0].app().session().await?;
         session.run("CREATE TABLE scraped (n int)").await?;
@@ -112,10 +117,6 @@ impl Prometheus {
         })
         .await?;
         ensure!(self.series("quorate_no_such_metric").await? == 0 && self.series("sum(").await.is_err());
-        ensure!(
-            self.series(r#"pg_stat_database_tup_inserted{datname="app", role="primary"} > 0"#).await? == 1
-        );
-        ensure!(self.series("pg_up == 1").await? == 3);
 
         let rules = self.data("GET /api/v1/rules", "").await?["groups"][0]["rules"].take();
         let rules = rules.as_array().context("rules")?;
