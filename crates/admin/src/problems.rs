@@ -5,10 +5,8 @@ use super::timestamp::iso8601;
 use crate::inspection::NodePauses;
 use quorate_fleet::{Layout, follows};
 use quorate_governor::exchange::ThrottleReport;
-use quorate_model::availability::{Interruption, InterruptionCause};
 use quorate_model::backups::ArchiveRecord;
 use quorate_model::settings::RECOVERY_TIME;
-use quorate_model::sleep::WAKE_LIMIT_MS;
 use quorate_model::{
     Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
     ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
@@ -283,13 +281,7 @@ impl ClusterSurvey<'_> {
                 "memory for a wake; add nodes, or raise awake_memory",
             ));
         }
-        let is_awaited = |last: &Interruption| {
-            last.cause == InterruptionCause::Wake
-                && self.now_ms < last.end_ms(self.now_ms) + 2 * WAKE_LIMIT_MS
-        };
-        if database.is_asleep()
-            && self.map.availability.interruptions(database.id).last().is_some_and(is_awaited)
-        {
+        if self.map.waits_for_turn(database, self.now_ms) {
             return Some(complaint(
                 Severity::Critical,
                 "asleep",

@@ -3,8 +3,8 @@
 use crate::damage::SCRUB_REQUEST;
 use crate::settings::SCRUB_INTERVAL;
 use crate::sleep::{
-    MAINTAINED_AT, REFUSED_AT, REFUSED_SINCE, ROUTINE_MS, SLEEP_DUE, SLEPT_BYTES, SLEPT_END, SLEPT_SIGNATURE,
-    WOKEN_AT, WakeCause,
+    MAINTAINED_AT, REFUSED_AT, REFUSED_SINCE, ROUTINE_MS, SLEEP_DUE, SLEPT_AT, SLEPT_BYTES, SLEPT_END,
+    SLEPT_SIGNATURE, WOKEN_AT, WakeCause,
 };
 use crate::tenants::IS_NEW;
 use crate::{CommandError, Database, DatabaseChange, Facts, PartitionMap};
@@ -24,6 +24,7 @@ impl PartitionMap {
         match *change {
             DatabaseChange::Sleep { offer, now_ms } => facts.extend([
                 SLEPT_SIGNATURE.entry(offer.signature),
+                SLEPT_AT.entry(now_ms),
                 SLEPT_END.entry(offer.end.0),
                 SLEPT_BYTES.entry(offer.size_bytes),
                 MAINTAINED_AT.entry(self.database_value(id, &MAINTAINED_AT).unwrap_or(now_ms)),

@@ -101,20 +101,36 @@ fn nothing_is_stored_or_counted_before_measuring_begins() {
     assert_eq!((figures(&new).measured_ms, figures(&new).ratio()), (4_000, Some(0.75)));
 }
 
-#[test]
-fn no_interruption_stays_open_while_a_database_sleeps() {
-    let mut map = cluster();
-    measure(&mut map, AvailabilityCommand::Begin { now_ms: 0 });
-    let Database { id, current, .. } = create(&mut map, "app", 0);
-    measure(&mut map, AvailabilityCommand::Record(vec![(id, begun(100, NoVoter))]));
+fn put_to_sleep(map: &mut PartitionMap, id: DatabaseId, now_ms: u64) {
     let offer = crate::sleep::SleepOffer { signature: 0, end: crate::Lsn(0), size_bytes: 0 };
     for change in [
-        DatabaseChange::Switch { coordinator: NodeId(1), to: Some(current.primary) },
-        DatabaseChange::Sleep { offer, now_ms: 500 },
+        DatabaseChange::Switch { coordinator: NodeId(1), to: Some(map.databases[&id].current.primary) },
+        DatabaseChange::Sleep { offer, now_ms },
     ] {
         map.apply(Command::Reconfigure { database: id, version: map.databases[&id].version, change })
             .unwrap();
     }
+}
+
+#[test]
+fn a_wait_for_a_wake_is_over_once_the_database_has_been_awake() {
+    for (slept_ms, now_ms, waits) in [(500, 25_000, true), (500, 40_000, false), (22_000, 25_000, false)] {
+        let mut map = cluster();
+        measure(&mut map, AvailabilityCommand::Begin { now_ms: 0 });
+        let id = create(&mut map, "app", 0).id;
+        measure(&mut map, AvailabilityCommand::Record(vec![(id, ended(1_000, 20_000, Wake))]));
+        put_to_sleep(&mut map, id, slept_ms);
+        assert_eq!(map.waits_for_turn(&map.databases[&id], now_ms), waits, "{slept_ms}, {now_ms}");
+    }
+}
+
+#[test]
+fn no_interruption_stays_open_while_a_database_sleeps() {
+    let mut map = cluster();
+    measure(&mut map, AvailabilityCommand::Begin { now_ms: 0 });
+    let id = create(&mut map, "app", 0).id;
+    measure(&mut map, AvailabilityCommand::Record(vec![(id, begun(100, NoVoter))]));
+    put_to_sleep(&mut map, id, 500);
     let late = [begun(700, Failover), ended(1_000, 20_000, Wake)];
     measure(&mut map, AvailabilityCommand::Record(late.map(|report| (id, report)).into()));
     assert_eq!(map.availability.interruptions(id), [ended(100, 500, NoVoter), late[1]]);

@@ -1,5 +1,6 @@
 //! What the map knows of databases that sleep: why one must be awake, and whether its nodes have the memory.
 
+use crate::availability::InterruptionCause;
 use crate::backups::RequestedJobKind;
 use crate::damage::SCRUB_REQUEST;
 use crate::facts::FactKey;
@@ -13,6 +14,8 @@ pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
 pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::new("sleep.signature");
 pub const SLEPT_END: FactKey<u64> = FactKey::new("sleep.end");
 pub const SLEPT_BYTES: FactKey<u64> = FactKey::new("sleep.bytes");
+/// When it last fell asleep.
+pub const SLEPT_AT: FactKey<u64> = FactKey::new("sleep.slept_ms");
 /// When its wake began, until it is stable again.
 pub const WOKEN_AT: FactKey<u64> = FactKey::new("sleep.woken_ms");
 /// It stays awake until then, and afterwards sleeps as soon as it is idle, whatever `sleep_after` says.
@@ -152,6 +155,16 @@ impl PartitionMap {
         self.database_value(database.id, &REFUSED_AT)
             .filter(|at_ms| database.is_asleep() && now_ms < at_ms + REFUSAL_MS)?;
         Some(now_ms.saturating_sub(self.database_value(database.id, &REFUSED_SINCE)?))
+    }
+
+    /// Whether clients have waited long for its wake in this sleep, and may still do so.
+    pub fn waits_for_turn(&self, database: &Database, now_ms: u64) -> bool {
+        let last = self.availability.interruptions(database.id).last();
+        let waited_until =
+            last.filter(|last| last.cause == InterruptionCause::Wake).map(|last| last.end_ms(now_ms));
+        let slept_ms = self.database_value(database.id, &SLEPT_AT).unwrap_or(0);
+        database.is_asleep()
+            && waited_until.is_some_and(|end_ms| slept_ms < end_ms && now_ms < end_ms + 2 * WAKE_LIMIT_MS)
     }
 
     /// The memory that the databases which wait for it lack on a node. It is negative if some is left.
