@@ -47,8 +47,16 @@ fn parameter(value: Value) -> Result<AdminToken, SqlError> {
     }
 }
 
+/// The value of the header `Allow`, if the path does not take this method. A GET changes nothing.
+fn other_methods(method: &Method, path: &str) -> Option<&'static str> {
+    let spec = openapi::documented().find(|spec| openapi::path(spec) == path);
+    let takes_get = spec.map_or(path != openapi::EXECUTE, openapi::takes_get);
+    let is_allowed = method == Method::POST || method == Method::GET && takes_get;
+    (!is_allowed).then_some(if takes_get { "GET, POST" } else { "POST" })
+}
+
 /// The statement of a request, and its parameters.
-fn read(is_get: bool, path: &str, body: &[u8]) -> Result<(String, Vec<AdminToken>), SqlError> {
+fn read(path: &str, body: &[u8]) -> Result<(String, Vec<AdminToken>), SqlError> {
     const EXAMPLE: &str =
         r#"Post JSON such as {"statement": "SHOW SERVER $1", "parameters": ["shop"]} to /api/v1/execute."#;
     let invalid = |why: &str| SqlError::invalid_value(why).hint(EXAMPLE);
@@ -67,7 +75,7 @@ fn read(is_get: bool, path: &str, body: &[u8]) -> Result<(String, Vec<AdminToken
                 SqlError::unknown_object("the API has no such path").hint("/api/v1/openapi.json lists them.")
             );
         }
-        _ if is_get && !spec.is_some_and(openapi::takes_get) => return Err(invalid("this path takes POST")),
+
         (Some(spec), None, arguments) => {
             format!("{} {}", spec.words.join(" "), arguments.unwrap_or_default())
         }
@@ -92,6 +100,11 @@ pub async fn serve(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
+    if let Some(allowed) = other_methods(&method, uri.path()) {
+        let refusal =
+            StatementAnswer::from(SqlError::not_supported(format!("this path takes only {allowed}")));
+        return (StatusCode::METHOD_NOT_ALLOWED, [("allow", allowed)], refusal).into_response();
+    }
     let mut is_logged_in = false;
     let answer = async {
         let missing = || {
@@ -101,11 +114,12 @@ pub async fn serve(
         let caller =
             console.admin.log_in_over_http(peer.address, credentials(&headers).ok_or_else(missing)?).await?;
         is_logged_in = true;
-        if uri.query().is_some() || ![Method::GET, Method::POST].contains(&method) {
-            return Err(SqlError::not_supported("the API takes GET or POST, without a query string")
-                .hint("Post the arguments as JSON."));
+        if uri.query().is_some() {
+            return Err(
+                SqlError::not_supported("the API takes no query string").hint("Post the arguments as JSON.")
+            );
         }
-        let (statement, parameters) = read(method == Method::GET, uri.path(), &read_body(body).await?)?;
+        let (statement, parameters) = read(uri.path(), &read_body(body).await?)?;
         Ok(console.clone().begin(caller, &peer)?.run(&statement, &parameters).await)
     };
     let answer = answer.await.unwrap_or_else(StatementAnswer::from);
@@ -169,7 +183,7 @@ mod tests {
         for spec in openapi::documented() {
             let operation = &document["paths"][openapi::path(spec)]["post"];
             let body = operation["requestBody"]["content"]["application/json"]["example"].to_string();
-            let (statement, _) = read(false, &openapi::path(spec), body.as_bytes()).unwrap();
+            let (statement, _) = read(&openapi::path(spec), body.as_bytes()).unwrap();
             assert_eq!(statement.trim(), spec.example);
             assert_eq!(parse_bound(&statement, &[]).unwrap().columns(), spec.columns(), "{statement}");
         }
@@ -177,9 +191,14 @@ mod tests {
 
     #[test]
     fn a_get_changes_nothing_and_no_error_repeats_a_value() {
-        assert!(
-            read(true, "/api/v1/show-nodes", b"").is_ok() && read(true, "/api/v1/rebalance", b"").is_err()
-        );
+        for (method, path, allowed) in [
+            (Method::GET, "/api/v1/show-nodes", None),
+            (Method::PUT, "/api/v1/show-nodes", Some("GET, POST")),
+            (Method::GET, "/api/v1/rebalance", Some("POST")),
+            (Method::GET, openapi::EXECUTE, Some("POST")),
+        ] {
+            assert_eq!(other_methods(&method, path), allowed, "{method} {path}");
+        }
         for body in [
             r#"{"parameters": "secret"}"#,
             r#"{"statement": "x", "parameters": [["secret"]]}"#,
@@ -187,8 +206,7 @@ mod tests {
             r#"{"secret": 1}"#,
         ] {
             assert!(
-                !format!("{:?}", read(false, openapi::EXECUTE, body.as_bytes()).unwrap_err())
-                    .contains("secret")
+                !format!("{:?}", read(openapi::EXECUTE, body.as_bytes()).unwrap_err()).contains("secret")
             );
         }
     }

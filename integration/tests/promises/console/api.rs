@@ -62,6 +62,7 @@ pub async fn statements(cluster: &Cluster) -> anyhow::Result<()> {
         "{missing}"
     );
     execute(node.http, ADMIN, "GRANT LOGIN ON SERVER demo REASON $1", json!([HOSTILE]), 200).await?;
+    ensure!(http(node.http, "GET /api/v1/rebalance", &[ADMIN], "").await?.status == 405);
     execute(node.http, ADMIN, "SHOW NODES; SHOW NODES", json!([]), 400).await?;
     execute(node.http, ADMIN, &"x".repeat(70_000), json!([]), 413).await.map(drop)
 }
