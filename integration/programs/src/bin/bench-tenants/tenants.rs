@@ -3,8 +3,9 @@
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{self, LedgerPlan, LedgerRow};
-use quorate_integration::{AdminClient, Cluster, Endpoint, Ledger, binaries};
+use quorate_integration::{AdminClient, Cluster, Endpoint, Ledger, binaries, wait};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::index;
@@ -91,10 +92,18 @@ impl BenchTenants {
         Ok(times)
     }
 
+    /// Like an application, it logs in again if a node's loss or a queue of wakes outlasts `hold_s`.
+    async fn read_ledger(&self, tenant: usize) -> anyhow::Result<BTreeSet<LedgerRow>> {
+        let read = async || Ok(ledger::present(&self.logins[tenant]).await);
+        wait::until("the ledger's rows", 3 * HEAL_LIMIT, read).await.map(BTreeSet::from_iter)
+    }
+
     async fn check_ledger(&self, tenant: usize) -> anyhow::Result<()> {
         let Some(expected) = self.rows.lock().get(&tenant).cloned() else { return Ok(()) };
-        let found = BTreeSet::from_iter(ledger::present(&self.logins[tenant]).await?);
-        ensure!(found == expected, "the ledger of t{tenant} has changed while it slept");
+        ensure!(
+            self.read_ledger(tenant).await? == expected,
+            "the ledger of t{tenant} has changed while it slept"
+        );
         Ok(())
     }
 
@@ -105,8 +114,8 @@ impl BenchTenants {
         let ledger = Ledger::begin(LedgerPlan::over(std::slice::from_ref(login), 1).paced(PACE)).await?;
         let commits = ledger.acknowledged();
         ledger.end(login).await?.verify()?;
-        let rows = ledger::present(login).await?;
-        self.rows.lock().insert(tenant, rows.into_iter().collect());
+        let rows = self.read_ledger(tenant).await?;
+        self.rows.lock().insert(tenant, rows);
         Ok(commits)
     }
 
@@ -132,10 +141,10 @@ impl BenchTenants {
     /// Every tenant has its data, the migration once, and its commits.
     pub async fn verify(&self) -> anyhow::Result<()> {
         let verify = async |tenant: usize| {
-            let session = self.logins[tenant].session().await?;
-            let found = session
-                .value("SELECT concat_ws(' ', sum(cents), (SELECT count(*) FROM orders)) FROM products")
-                .await?;
+            const CONTENTS: &str =
+                "SELECT concat_ws(' ', sum(cents), (SELECT count(*) FROM orders)) FROM products";
+            let read = async || Ok(self.logins[tenant].session().await?.value(CONTENTS).await);
+            let found = wait::until("a tenant's data", 3 * HEAL_LIMIT, read).await?;
             ensure!(
                 found == Some(format!("2501 {}", u8::from(self.orders.contains(&tenant)))),
                 "t{tenant} has {found:?}"
