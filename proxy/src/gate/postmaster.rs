@@ -114,11 +114,11 @@ mod tests {
         let other = PostmasterProbe(Process::Real { pid, memory });
         assert!(met.is_alive() && other.is_alive());
         child.kill().unwrap();
-        while met.is_alive() || other.is_alive() {
+        // A process loses its memory a moment before it becomes a zombie.
+        while !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(" Z ") {
             sleep(Duration::from_millis(1));
         }
-        let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        assert!(state.contains(" Z "), "not reaped yet: {state}");
+        assert!(!met.is_alive() && !other.is_alive());
         child.wait().unwrap();
         assert!(!met.is_alive() && !other.is_alive());
     }
