@@ -59,7 +59,6 @@ async fn monitor(cluster: &Cluster, admin: &AdminClient) -> anyhow::Result<()> {
     {
         admin.rows(&format!("SHOW {subject}")).await?;
     }
-    ensure!(admin.rows("SHOW SERVER demo").await?[0].number::<u64>("storage_bytes")? > Some(0));
     admin.rows("CHECK CLUSTER").await?;
     admin.until_row("SHOW PARAMETERS", &[("state", "asleep")], HEAL_LIMIT).await?;
     let failover = admin.rows("EXPLAIN FAILOVER demo.app").await?;
@@ -94,11 +93,15 @@ fn it_has_no_process_and_its_clients_stay() {
         admin.rows("ALTER DATABASE demo.app SET lock_timeout = '1min'").await?;
         admin.rows(SOON).await?;
         admin.until_row("SHOW DATABASES", &[("kept_awake_by", "a session with")], HEAL_LIMIT).await?;
-        pinned.run("DROP TABLE mine").await?;
+        // Without WAL, nothing but the sleep has the size measured soon.
+        pinned
+            .run("CREATE UNLOGGED TABLE bulk AS SELECT generate_series(1, 300000); DROP TABLE mine")
+            .await?;
         drop(pinned);
 
         let slept = asleep(cluster, &admin).await?;
         monitor(cluster, &admin).await?;
+        ensure!(admin.rows("SHOW SERVER demo").await?[0].number::<u64>("storage_bytes")? > Some(15_000_000));
         ensure!(admin.database(DEMO_DATABASE).await?.row == slept.row, "it was woken");
 
         ensure!(idle.client.query_one(&prepared, &[]).await?.get::<_, &str>(0) == "7MB1");

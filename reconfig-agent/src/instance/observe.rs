@@ -101,6 +101,11 @@ impl Instance {
         self.inner.size.0.lock().bytes
     }
 
+    /// Measures the size now. If that fails, the last figure stays.
+    pub async fn refresh_size(&self) {
+        self.inner.refresh_size().await;
+    }
+
     /// The whole lines in the last bytes of PostgreSQL's log. Blocking.
     pub fn end_of_log(&self, bytes: u64) -> String {
         without_statements(&super::process::end_of_log(&self.inner.paths.log, 0, bytes).unwrap_or_default())
@@ -207,13 +212,15 @@ impl Inner {
         if !fresh {
             size.asked = Some((now, flushed));
             let inner = self.clone();
-            tokio::spawn(async move {
-                if let Ok(bytes) = inner.measure_size().await {
-                    inner.size.0.lock().bytes = bytes;
-                }
-            });
+            tokio::spawn(async move { inner.refresh_size().await });
         }
         size.bytes
+    }
+
+    async fn refresh_size(&self) {
+        if let Ok(bytes) = self.measure_size().await {
+            self.size.0.lock().bytes = bytes;
+        }
     }
 
     async fn measure_size(&self) -> Result<u64, InstanceError> {

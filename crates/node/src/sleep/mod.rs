@@ -117,6 +117,8 @@ impl Sleeper {
                 .then(|| "a session of the other region, or of a silent node".to_owned());
             pinned.map(|state| format!("a session with {state}")).or(unknown).map_or(Ok(()), Err)?;
         }
+        // Budgets and billing use this size for the whole sleep.
+        instance.refresh_size().await;
         // The stop has a deadline, past which unlogged tables would be emptied.
         if instance.size_bytes() > CHECKPOINT_BYTES {
             instance.checkpoint().await.map_err(|error| error.to_string())?;
