@@ -76,7 +76,7 @@ impl Layout<'_> {
         let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
         let anywhere = self.place_anywhere(&promised).or_else(|_| self.place_anywhere(&unpromised));
         let nodes = anywhere.map_err(|error| no_place(name, copies, error))?;
-        let is_plain = special.needs.is_empty() && special.template.is_none() && special.restored.is_none();
+        let is_plain = special.needs.is_empty() && special.template.is_none() && special.major.is_none();
         if is_plain && self.running().any(|node| map.offered_majors(node).is_none()) {
             return Ok(Placement { nodes, ..Placement::default() });
         }
@@ -125,8 +125,11 @@ impl Layout<'_> {
                 "The node of the template's primary must take a copy, and each node needs room for one.",
             );
         }
-        if let Some((major, bytes)) = special.restored {
-            let each = format!("PostgreSQL {major} and room for {}", quorate_model::disk::Size(bytes));
+        if let Some(major) = special.major {
+            let each = match special.restored_bytes {
+                0 => format!("PostgreSQL {major}"),
+                bytes => format!("PostgreSQL {major} and room for {}", quorate_model::disk::Size(bytes)),
+            };
             return SqlError::no_resources(format!(
                 "{name} needs three nodes in different fault domains, each with {each}"
             ))

@@ -30,8 +30,10 @@ pub struct SpecialNeeds {
     pub needs: Vec<String>,
     /// It begins as a copy of this one, on the node of its primary.
     pub template: Option<DatabaseId>,
-    /// It is restored from data of this major and size.
-    pub restored: Option<(u32, u64)>,
+    /// Any node that has it installed will do, also one that offers another.
+    pub major: Option<u32>,
+    /// Of the data that it is restored from.
+    pub restored_bytes: u64,
 }
 
 /// Too few nodes are usable.
@@ -179,7 +181,7 @@ impl Layout<'_> {
         let offered = |node: usize| {
             let id = self.nodes[node].id;
             let of_template = special.template.map(|template| self.map.database_major(template));
-            let mut majors = match of_template.or(special.restored.map(|(major, _)| Some(major))) {
+            let mut majors = match of_template.or(special.major.map(Some)) {
                 Some(major) => Vec::from_iter(
                     major.filter(|m| self.map.installed_majors(id).is_some_and(|all| all.contains(m))),
                 ),
@@ -189,7 +191,7 @@ impl Layout<'_> {
             majors
         };
         let offers: Vec<Vec<u32>> = (0..self.nodes.len()).map(offered).collect();
-        let (mut choices, restored_bytes) = (Vec::new(), special.restored.map_or(0, |(_, bytes)| bytes));
+        let mut choices = Vec::new();
         for major in TESTED_MAJORS {
             let is_able = |node: usize| self.nodes[node].is_open() && offers[node].contains(&major);
             let able = || (0..self.nodes.len()).filter(|node| is_able(*node));
@@ -198,7 +200,7 @@ impl Layout<'_> {
                 self.nodes.iter().map(|node| self.map.node_collations(node.id, major)).collect();
             for collations in able().map(|node| libraries[node]).collect::<BTreeSet<_>>() {
                 let differs = |node: usize| libraries[node] != collations;
-                let Ok(entry) = self.fill(new, (template, restored_bytes), |node| {
+                let Ok(entry) = self.fill(new, (template, special.restored_bytes), |node| {
                     is_able(node).then(|| differs(node).into())
                 }) else {
                     continue;

@@ -40,7 +40,7 @@ pub fn place(
         .flat_map(|all| all.split(','))
         .map(str::to_owned)
         .collect();
-    let special = SpecialNeeds { needs, template: None, restored: Some((major, size_bytes)) };
+    let special = SpecialNeeds { needs, template: None, major: Some(major), restored_bytes: size_bytes };
     let name = DatabaseName { server: server.to_owned(), database: database.name.clone() };
     let objective = manifest.settings.clone().into_iter().chain(own_settings(database)).collect();
     layout

@@ -243,7 +243,7 @@ impl StatementRun<'_> {
         let (map, full_name) =
             (self.tenancy.map(), DatabaseName { server: server.clone(), database: name.to_owned() });
         let seen = (self.tenancy.parts.observe)(map.clone()).await;
-        let special = SpecialNeeds { needs: needs.clone(), template, restored: None };
+        let special = SpecialNeeds { needs: needs.clone(), template, ..SpecialNeeds::default() };
         let Placement { nodes: placement, facts: mut first, warnings } =
             Layout::of(&map, &seen).place_database(&full_name, &Facts::new(), &special)?;
         // Only an operator can act on them.

@@ -41,7 +41,7 @@ fn three_nodes() -> ClusterOptions {
     ClusterOptions { nodes: 3, ..ClusterOptions::default() }
 }
 
-async fn expect(session: &TestSession, query: &str, value: &str) -> anyhow::Result<()> {
+pub async fn expect(session: &TestSession, query: &str, value: &str) -> anyhow::Result<()> {
     let found = session.value(query).await.map_err(|error| anyhow::anyhow!("{query}: {error:?}"))?;
     ensure!(found.as_deref() == Some(value), "{query} gives {found:?}, not {value:?}");
     Ok(())
@@ -51,7 +51,7 @@ async fn refused(session: &TestSession, statement: &str, code: &str) -> anyhow::
     expect_sqlstate(session.rows(statement).await, code, statement)
 }
 
-fn login(port: &Endpoint, user: &str, password: &str) -> Endpoint {
+pub fn login(port: &Endpoint, user: &str, password: &str) -> Endpoint {
     Endpoint { user: user.to_owned(), ..port.with_password(password) }
 }
 

@@ -1,6 +1,7 @@
 //! Promise: every tested PostgreSQL major works, a copy runs on the major that made its data, and a node that cannot
 //! start PostgreSQL loses its copy to one that can.
 
+use crate::applications::{expect, login};
 use crate::coordinator_loss::{GAP_LIMIT, begin, end};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::ReplicaRow;
@@ -70,6 +71,26 @@ fn smoke(major: u32) {
         crate::applications::roles::reach_every_database(cluster).await?;
         crate::applications::rights::are_given_and_confined(cluster).await?;
         crate::throttle::quota::holds(&admin, &cluster.nodes()[0].app()).await.context("over a quota")
+    });
+}
+
+#[test]
+fn a_server_has_its_roles_in_databases_of_two_majors() {
+    with_cluster(three_nodes_on(18), async |cluster| {
+        let admin = cluster.admin().await?;
+        admin.run_operation("CREATE DATABASE demo.old MAJOR 15", OPERATION_LIMIT).await?;
+        let view = cluster.wait_healthy("demo.old", 3, HEAL_LIMIT).await?;
+        assert_eq!(copies::agree(&view, MAJOR).await?, "15");
+        let (new, old) = (cluster.nodes()[0].app(), cluster.nodes()[1].app().with_database("old"));
+        for (from, to, major) in [(&new, &old, "15"), (&old, &new, "18")] {
+            let role = format!("for{major}");
+            let create = format!("CREATE ROLE {role}s; CREATE USER {role} PASSWORD 'p' IN ROLE {role}s");
+            from.session().await?.run(&create).await?;
+            to.session().await?.run(&format!("GRANT CONNECT ON DATABASE {} TO {role}s", to.database)).await?;
+            let seen = format!("{MAJOR} WHERE pg_has_role('{role}s', 'USAGE')");
+            expect(&login(to, &role, "p").session().await?, &seen, major).await?;
+        }
+        Ok(())
     });
 }
 

@@ -2,6 +2,7 @@
 
 use super::alter::{check_combinable, check_features, stored};
 use super::{StatementSpec, objective};
+use crate::language::cursor::TokenCursor;
 use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
@@ -9,6 +10,7 @@ use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::{Placement, SpecialNeeds};
 use quorate_model::objective::as_facts;
 use quorate_model::parameters::ParameterChanges;
+use quorate_model::postgres::TESTED_MAJORS;
 use quorate_model::settings::SettingScope;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
 use quorate_model::{Command, DatabaseName, SqlError, TenantCommand, lookup};
@@ -17,24 +19,36 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "DATABASE"],
     permission: Permission::OPERATOR,
-    syntax: "CREATE DATABASE s.d [SET (tier = 'basic', name = value, …)] [KEY 'k']",
+    syntax: "CREATE DATABASE s.d [MAJOR 18] [SET (tier = 'basic', name = value, …)] [KEY 'k']",
     help: "creates a database with three replicas in different fault domains, on nodes with room for its objective",
     example: "CREATE DATABASE shop.app KEY 'deploy-42'",
     parse: |cursor| {
         let name = cursor.database()?;
+        let major = cursor.accept("MAJOR").then(|| read_major(cursor)).transpose()?;
         let (settings, parameters) = if cursor.accept("SET") {
             read_changes(cursor, SettingScope::Database, false)?
         } else {
             Default::default()
         };
         check_combinable(SettingScope::Database, &settings)?;
-        Ok(Arc::new(CreateDatabase { name, settings, parameters, key: cursor.key()? }))
+        Ok(Arc::new(CreateDatabase { name, major, settings, parameters, key: cursor.key()? }))
     },
 };
+
+fn read_major(cursor: &mut TokenCursor<'_>) -> Result<u32, SqlError> {
+    let (at, text) = (cursor.at(), cursor.text_or_number("a major version of PostgreSQL, as in 18")?);
+    let (oldest, newest) = TESTED_MAJORS.into_inner();
+    text.parse().ok().filter(|major| TESTED_MAJORS.contains(major)).ok_or_else(|| {
+        SqlError::not_supported(format!("\"{text}\" is not a supported major version of PostgreSQL"))
+            .at(at)
+            .hint(format!("Choose one of {oldest} to {newest}. SHOW NODES lists those that are installed."))
+    })
+}
 
 #[derive(Debug)]
 struct CreateDatabase {
     name: DatabaseName,
+    major: Option<u32>,
     settings: SettingChanges,
     parameters: ParameterChanges,
     key: Option<String>,
@@ -61,7 +75,8 @@ impl AdminStatement for CreateDatabase {
             Placement::default()
         } else {
             lookup::server(&map, &self.name.server)?;
-            session.layout(&map).await.place_database(&self.name, &values, &SpecialNeeds::default())?
+            let special = SpecialNeeds { major: self.major, ..SpecialNeeds::default() };
+            session.layout(&map).await.place_database(&self.name, &values, &special)?
         };
         if let Some(warning) = placed.lack_of_copies() {
             session.send_notice(warning).await;

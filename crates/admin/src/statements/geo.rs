@@ -394,7 +394,7 @@ impl AdminStatement for DrillDatabase {
         let special = SpecialNeeds {
             needs: map.needs_of(source.id).map(str::to_owned).collect(),
             template: Some(source.id),
-            restored: None,
+            ..SpecialNeeds::default()
         };
         let placed = session.layout(&map).await.place_database(&name, &Facts::new(), &special)?;
         let of_data = map

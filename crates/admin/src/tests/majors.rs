@@ -69,6 +69,19 @@ async fn a_database_gets_a_tested_major_that_enough_nodes_have() {
 }
 
 #[tokio::test]
+async fn a_chosen_major_wins_over_the_preferred_one_or_is_refused() {
+    let scene =
+        Scene::new([(&[18, 17], "a"), (&[18, 16], "a"), (&[18, 17, 16], "a"), (&[18, 16], "a")]).await;
+    for (major, why) in [("17", "each with PostgreSQL 17"), ("19", "15 to 18"), ("'16.2'", "15 to 18")] {
+        let refusal = scene.refusal(&format!("CREATE DATABASE s.app MAJOR {major}")).await;
+        assert!(refusal.contains(why), "{refusal}");
+    }
+    scene.client.batch_execute("CREATE DATABASE s.app MAJOR 16 SET (sessions = 5) KEY 'k'").await.unwrap();
+    scene.port.cluster.settle("app");
+    assert_eq!(scene.shown().await, (16, "n3,n4".to_owned(), None));
+}
+
+#[tokio::test]
 async fn no_database_is_created_on_an_untested_major() {
     let refusal = Scene::new([(&[19], "a"); 4]).await.refusal("CREATE DATABASE s.app").await;
     assert!(refusal.contains("n1: 19") && refusal.contains("15 to 18"), "{refusal}");

@@ -207,7 +207,7 @@ fn place(
         .filter_map(|(name, value)| Some((name.strip_prefix(FACT_PREFIX)?.to_owned(), value.clone())));
     let needs = facts.get(NEEDS).into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect();
     let bytes = found.base_bytes + found.end.since(found.plan.log.start);
-    let special = SpecialNeeds { needs, template: None, restored: Some((found.major, bytes)) };
+    let special = SpecialNeeds { needs, template: None, major: Some(found.major), restored_bytes: bytes };
     let placed = cluster.layout.place_database(name, &objective.collect(), &special)?;
     notices.extend(placed.lack_of_copies());
     let Placement { nodes, facts: first, warnings } = placed;
