@@ -18,7 +18,8 @@ OPTIMISED := CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/optimised CARGO_PROFILE_DEV_OP
 
 # make demo ARGS='--nodes 5 --dir /tmp/q'
 ARGS ?=
-# make bench-failover N=30 PATRONI_N=0 T=10; make faults N=50 SEED=7
+# make bench BASE=3e099dc; make bench-failover N=30 PATRONI_N=0; make faults N=50 SEED=7
+BASE ?=
 N ?=
 PATRONI_N ?=
 T ?=
@@ -31,7 +32,7 @@ BOUND ?= small
 SEEDS ?= 100
 FROM ?= 1
 
-.PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
+.PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench bench-failover bench-proxy
 .PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo bench-import bench-streams bench-tenants restores
 
 help: ## this list
@@ -148,13 +149,17 @@ suites: ## the suites of Django and asyncpg, Rails' database tasks, monitors and
 	$(if $(QUORATE_BIN),,$(CARGO) build --workspace --bin quorate)
 	@scripts/suites $(ARGS)
 
-# A run that is written down has everything in it.
-bench-failover: PATRONI_ROUNDS = $(or $(PATRONI_N),$(if $(N),0,10))
-bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to integration/benchmarks (N=30: Quorate alone, only shown)
-	@scripts/setup --no-python $(if $(filter-out 0,$(PATRONI_ROUNDS)),--bench)
-	$(CARGO) build $(RELEASE_BUILD) --bins
-	$(CARGO_TARGET_DIR)/release/bench-failover $(if $(N),--rounds $(N)) --patroni-rounds $(PATRONI_ROUNDS) \
-		$(if $(T),--seconds $(T),$(if $(N),,--seconds 5 --repeats 9)) $(if $(N),,--document integration/benchmarks/failover.md) $(ARGS)
+# Only a whole run replaces the published tables and charts.
+bench: RESULTS = $(if $(N)$(T)$(PATRONI_N)$(ARGS),$(CARGO_TARGET_DIR)/bench,integration/benchmarks)
+bench: ## a report with charts: twelve kinds of work and failovers, beside Patroni with PgBouncer and HAProxy (BASE=commit: an earlier Quorate too; ARGS=--help)
+	@scripts/setup --no-python --bench --proxies
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench
+	$(if $(BASE),base=$$(QUORATE_PREVIOUS=$(BASE) scripts/previous-release --release);) \
+	$(CARGO_TARGET_DIR)/release/bench --record $(RESULTS) $(if $(BASE),--base "$$base") $(if $(T),--seconds $(T)) \
+		$(if $(N),--rounds $(N)) $(if $(PATRONI_N),--patroni-rounds $(PATRONI_N)) $(ARGS)
+
+bench-failover: ## only the failovers of that (N=30: so many of each kind, without Patroni)
+	@$(MAKE) --no-print-directory bench T=$(or $(T),0) PATRONI_N=$(or $(PATRONI_N),$(if $(N),0))
 
 bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies

@@ -15,7 +15,7 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
         build_daemon()?;
     }
     let me = std::env::current_exe().context("where is this program")?;
-    // target/debug/deps/lose_node-…, or target/release/bench-failover
+    // target/debug/deps/lose_node-…, or target/release/bench
     for directory in me.ancestors().skip(1).take(2) {
         let candidate = directory.join("quorate");
         if candidate.is_file() {

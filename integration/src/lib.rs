@@ -37,6 +37,7 @@ pub mod pgbench;
 pub mod plain_postgres;
 pub mod ports;
 pub mod process;
+pub mod proxies;
 pub mod regions;
 pub mod scratch;
 pub mod service;

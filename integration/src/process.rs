@@ -79,6 +79,19 @@ pub fn all() -> Vec<OsProcess> {
     entries.flatten().filter_map(|e| OsProcess::of(e.file_name().to_str()?.parse().ok()?)).collect()
 }
 
+/// The processor time that these processes have used so far, in all their threads.
+pub fn cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
+    // `USER_HZ` is 100 on all supported architectures.
+    const TICK: Duration = Duration::from_millis(10);
+    let of = |pid: &u32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        // Fields 14 and 15 in proc(5); the second is the name in parentheses.
+        let fields = stat.rsplit_once(')').context("a malformed stat")?.1.split_ascii_whitespace();
+        Ok(TICK * fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
+    };
+    pids.iter().map(of).sum()
+}
+
 pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw).context("not a pid")?;
     rustix::process::kill_process(target, signal).with_context(|| format!("{signal:?} to {pid}"))

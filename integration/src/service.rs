@@ -19,7 +19,8 @@ pub fn spawn(program: &Path, args: &[String], directory: &Path, log: &Path) -> a
     if binaries::is_root() {
         command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]);
     }
-    command.arg(program).args(args).current_dir(directory);
+    // libpq gives up TLS if it may not look for a certificate in the home directory.
+    command.arg(program).args(args).current_dir(directory).env("HOME", directory);
     command.stdin(Stdio::null()).stderr(out.try_clone()?).stdout(out);
     let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
     let pid = child.id();

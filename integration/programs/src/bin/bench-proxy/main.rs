@@ -179,7 +179,12 @@ async fn run(args: Args) -> anyhow::Result<()> {
     ensure!(!report.is_empty(), "nothing was measured");
     println!("{report}");
     if let Some(path) = &args.document {
-        document::write(path, &report.to_string(), &proxies.versions(), began.elapsed())?;
+        document::write(
+            path,
+            &report.to_string(),
+            &quorate_integration::proxies::versions(),
+            began.elapsed(),
+        )?;
         println!("written to {}", path.display());
     }
     drop(proxies);

@@ -3,15 +3,12 @@
 use anyhow::Context;
 use quorate_integration::admin::AdminClient;
 use quorate_integration::plain_postgres::{self, PlainCluster};
-use quorate_integration::{DEMO_DATABASE, Endpoint, binaries, document, ports, service, wait};
+use quorate_integration::{DEMO_DATABASE, Endpoint, ports, process, proxies, service, wait};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 const START_LIMIT: Duration = Duration::from_secs(20);
-/// `USER_HZ`, which is the same on all supported architectures.
-const TICKS_A_SECOND: u64 = 100;
 const PGBOUNCER: &str = "PgBouncer, session";
 const PGBOUNCER_TRANSACTION: &str = "PgBouncer, transaction";
 const HAPROXY: &str = "HAProxy";
@@ -93,18 +90,8 @@ impl BenchRoute {
 
     /// CPU time that the proxy has used so far.
     pub fn cpu(&self) -> anyhow::Result<Duration> {
-        self.pids.iter().map(|pid| cpu_of(*pid)).sum()
+        process::cpu_time(&self.pids)
     }
-}
-
-/// utime and stime of a process and all its threads (proc(5), fields 14 and 15 of stat), whose unit is a tick.
-fn cpu_of(pid: u32) -> anyhow::Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let rest = stat.rsplit_once(')').context("a malformed stat")?.1;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let ticks: u64 =
-        fields.get(11..13).context("a short stat")?.iter().filter_map(|f| f.parse::<u64>().ok()).sum();
-    Ok(Duration::from_millis(ticks * 1000 / TICKS_A_SECOND))
 }
 
 pub async fn settings_of(port: &Endpoint) -> anyhow::Result<Vec<(String, String)>> {
@@ -144,17 +131,6 @@ impl Proxies {
         self.all.iter().map(|proxy| BenchRoute::new(proxy.name, port(proxy.port), &[proxy.pid])).collect()
     }
 
-    pub fn versions(&self) -> String {
-        let first = |program: &str, argument: &str| {
-            let output =
-                binaries::system(program).map(|path| document::output_of(Command::new(path).arg(argument)));
-            output.unwrap_or_default().lines().next().unwrap_or_default().to_owned()
-        };
-        let haproxy = first("haproxy", "-v");
-        let haproxy = haproxy.split(' ').take(3).collect::<Vec<_>>().join(" ");
-        format!("{}; {haproxy}", first("pgbouncer", "--version"))
-    }
-
     /// PgBouncer connects through the Unix socket, as Quorate does.
     fn pgbouncer(
         &mut self,
@@ -164,39 +140,18 @@ impl Proxies {
         pool: u32,
     ) -> anyhow::Result<()> {
         let port = ports::free_one()?;
-        let (users, file) = (self.directory.join("users.txt"), self.directory.join(format!("{mode}.ini")));
-        std::fs::write(&users, "\"demo\" \"demo\"\n")?;
-        let config = format!(
-            "[databases]\napp = host={} port={} dbname=app\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
-             unix_socket_dir =\nauth_type = scram-sha-256\nauth_file = {}\npool_mode = {mode}\ndefault_pool_size = {pool}\n\
-             max_client_conn = 12000\nlog_connections = 0\nlog_disconnections = 0\nlog_stats = 0\n",
-            plain.sockets().display(),
-            plain.port,
-            users.display(),
-        );
-        std::fs::write(&file, config)?;
-        let pid = self.spawn("pgbouncer", &["-q".into(), file.display().to_string()])?;
+        let database = format!("app = host={} port={} dbname=app", plain.sockets().display(), plain.port);
+        let settings = format!("pool_mode = {mode}\ndefault_pool_size = {pool}\nmax_client_conn = 12000");
+        let pid = proxies::pgbouncer(&self.directory, port, "demo", &database, &settings)?;
         self.all.push(Proxy { name, port, pid });
         Ok(())
     }
 
     fn haproxy(&mut self, plain: &PlainCluster) -> anyhow::Result<()> {
         let port = ports::free_one()?;
-        let file = self.directory.join("haproxy.cfg");
-        let config = format!(
-            "global\n  maxconn 2000\ndefaults\n  mode tcp\n  timeout connect 5s\n  timeout client 1h\n  timeout server 1h\n\
-             frontend f\n  bind 127.0.0.1:{port}\n  default_backend b\nbackend b\n  server s 127.0.0.1:{}\n",
-            plain.port
-        );
-        std::fs::write(&file, config)?;
-        let pid = self.spawn("haproxy", &["-db".into(), "-f".into(), file.display().to_string()])?;
+        let pid = proxies::haproxy(&self.directory, port, &format!("  server s 127.0.0.1:{}", plain.port))?;
         self.all.push(Proxy { name: HAPROXY, port, pid });
         Ok(())
-    }
-
-    fn spawn(&self, program: &str, args: &[String]) -> anyhow::Result<u32> {
-        let log = self.directory.join(format!("{program}-{}.log", self.all.len()));
-        service::spawn(&binaries::system(program)?, args, &self.directory, &log)
     }
 }
 

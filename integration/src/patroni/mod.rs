@@ -1,11 +1,15 @@
 //! The baseline for failovers: three local Patroni nodes, each with PostgreSQL and an etcd member. They use
 //! quorum commit and Quorate's performance settings.
 //!
-//! Its clients know all three hosts and connect to the one that takes writes, as Patroni's documentation advises.
+//! Its clients know all three hosts and connect to the one that takes writes, or come through HAProxy and PgBouncer.
+
+mod routing;
+
+pub use routing::{POOLED_DATABASE, ProxyProcess};
 
 use crate::process::{self, OsProcess};
 use crate::service::{self, ACCOUNT};
-use crate::sql::Endpoint;
+use crate::sql::{Endpoint, TestSession};
 use crate::{binaries, driver, ports, wait};
 use anyhow::{Context, ensure};
 use serde::Deserialize;
@@ -47,6 +51,8 @@ pub struct Patroni {
     directory: PathBuf,
     nodes: Vec<Node>,
     settings: Vec<(String, String)>,
+    times: Times,
+    routing: Option<routing::Routing>,
     starts: u32,
 }
 
@@ -83,9 +89,10 @@ impl Patroni {
             })
         });
         let nodes = nodes.collect::<anyhow::Result<Vec<Node>>>()?;
-        let mut cluster = Patroni { directory, nodes, settings: settings.to_vec(), starts: 0 };
+        let mut cluster =
+            Patroni { directory, nodes, settings: settings.to_vec(), times, routing: None, starts: 0 };
         for i in 0..NODES {
-            cluster.prepare(i, times)?;
+            cluster.prepare(i)?;
         }
         for i in 0..NODES {
             cluster.start_etcd(i)?;
@@ -94,13 +101,17 @@ impl Patroni {
             cluster.start_patroni(i)?;
         }
         cluster.wait_healthy().await?;
-        let super_user =
-            Endpoint { user: "postgres".to_owned(), database: "postgres".to_owned(), ..cluster.app() };
-        let session = super_user.session().await?;
+        let session = cluster.as_superuser().await?;
         for sql in ["CREATE ROLE demo LOGIN PASSWORD 'demo'", "CREATE DATABASE app OWNER demo"] {
             session.run(sql).await?;
         }
         Ok(cluster)
+    }
+
+    async fn as_superuser(&self) -> anyhow::Result<TestSession> {
+        Endpoint { user: "postgres".to_owned(), database: "postgres".to_owned(), ..self.app() }
+            .session()
+            .await
     }
 
     /// The benchmark's database, on whichever of the three takes writes.
@@ -183,6 +194,7 @@ impl Patroni {
     pub fn start_node(&mut self, name: &str) -> anyhow::Result<()> {
         let i = self.index(name)?;
         self.start_etcd(i)?;
+        self.start_pgbouncer(i)?;
         self.start_patroni(i)
     }
 
@@ -225,12 +237,12 @@ impl Patroni {
         Ok(())
     }
 
-    fn prepare(&self, i: usize, times: Times) -> anyhow::Result<()> {
+    fn prepare(&self, i: usize) -> anyhow::Result<()> {
         let node = &self.nodes[i];
         std::fs::create_dir(&node.directory)?;
         let path = node.directory.join("patroni.yml");
         // JSON is YAML.
-        std::fs::write(&path, serde_json::to_vec_pretty(&self.config(node, times)?)?)?;
+        std::fs::write(&path, serde_json::to_vec_pretty(&self.config(node)?)?)?;
         if binaries::is_root() {
             let status = Command::new("chown").args(["-R", ACCOUNT]).arg(&node.directory).status()?;
             ensure!(status.success(), "chown: {status}");
@@ -238,7 +250,8 @@ impl Patroni {
         Ok(())
     }
 
-    fn config(&self, node: &Node, times: Times) -> anyhow::Result<serde_json::Value> {
+    fn config(&self, node: &Node) -> anyhow::Result<serde_json::Value> {
+        let times = self.times;
         // Patroni needs the real bin directory; a directory of symlinks may be incomplete.
         let bin = std::fs::canonicalize(binaries::postgres("postgres")?)?;
         let bin = bin.parent().context("postgres lies in a directory")?;
@@ -260,7 +273,7 @@ impl Patroni {
                     "synchronous_mode": "quorum",
                     "postgresql": { "use_pg_rewind": true, "use_slots": true, "parameters": parameters },
                 },
-                "initdb": [{ "encoding": "UTF8" }, "data-checksums"],
+                "initdb": [{ "encoding": "UTF8" }, { "locale": "C" }, "data-checksums"],
             },
             "postgresql": {
                 "listen": postgres,

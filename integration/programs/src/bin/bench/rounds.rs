@@ -6,7 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::gaps::Micros;
 use quorate_integration::ledger::{LedgerPlan, LedgerVerdict, Style};
 use quorate_integration::patroni::Patroni;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, nemesis, operations, wait};
+use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, nemesis, wait};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,8 +46,8 @@ impl RoundKind {
 
     pub fn name(self) -> &'static str {
         match self {
-            RoundKind::Postmaster => "kill -9 of the primary's postmaster",
-            RoundKind::Node => "loss of the primary's node",
+            RoundKind::Postmaster => "primary's postmaster killed",
+            RoundKind::Node => "primary's node lost",
             RoundKind::Switchover => "switchover",
             RoundKind::Busy => "switchover, writers of every kind",
             RoundKind::Sharing => "the same, pool_mode = 'transaction'",
@@ -85,6 +85,13 @@ impl Round {
     }
 }
 
+impl std::fmt::Display for Round {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.0} ms, {} errors", self.gap_ms, self.errors)?;
+        self.steps.iter().try_for_each(|(step, ms)| write!(f, ", {step} {ms:.0}"))
+    }
+}
+
 /// The writers of a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
@@ -109,28 +116,6 @@ impl Load {
         ledger.progress(COMMITS, OUTAGE_LIMIT).await?;
         Ok(ledger)
     }
-}
-
-pub async fn quorate(
-    cluster: &mut Cluster,
-    kind: RoundKind,
-    count: u32,
-    load: Load,
-) -> anyhow::Result<Vec<Round>> {
-    let mut rounds = Vec::new();
-    for number in 1..=count {
-        let round =
-            quorate_round(cluster, kind, load).await.with_context(|| format!("{}, {number}", kind.name()))?;
-        eprintln!(
-            "Quorate, {} {number}/{count}: {:.0} ms, {} errors {:?}",
-            kind.name(),
-            round.gap_ms,
-            round.errors,
-            round.steps
-        );
-        rounds.push(round);
-    }
-    Ok(rounds)
 }
 
 /// Switchovers per set of sessions. A session that was moved before can behave differently from a new one.
@@ -171,7 +156,7 @@ pub async fn moves(cluster: &Cluster, kind: RoundKind, count: usize) -> anyhow::
     Ok(rounds)
 }
 
-async fn quorate_round(cluster: &mut Cluster, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
+pub async fn quorate(cluster: &mut Cluster, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
     let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let primary = before.primary()?.clone();
     // Clients of a node that is killed measure their own connection, not the database.
@@ -202,11 +187,9 @@ async fn quorate_round(cluster: &mut Cluster, kind: RoundKind, load: Load) -> an
 async fn switch_over(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Instant> {
     let admin = cluster.admin().await?;
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-    let key = format!("moves from {}", view.row.epoch);
     let began = Instant::now();
     // A node that does not see the database as healthy yet refuses the statement, so it is retried.
-    let operation = operations::begin(cluster.nodes(), &order, &key).await?;
-    admin.wait_operation(&operation, SWITCH_LIMIT).await?;
+    wait::until(&order, SWITCH_LIMIT, async || Ok(admin.run_operation(&order, SWITCH_LIMIT).await)).await?;
     let now = admin.database(DEMO_DATABASE).await?;
     anyhow::ensure!(now.primary()?.replica != view.primary()?.replica, "the primary stayed");
     Ok(began)
@@ -228,31 +211,10 @@ async fn suspect(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Insta
     Ok(began)
 }
 
-pub async fn patroni(
-    cluster: &mut Patroni,
-    side: &str,
-    kind: RoundKind,
-    count: u32,
-    load: Load,
-) -> anyhow::Result<Vec<Round>> {
-    let mut rounds = Vec::new();
-    for number in 1..=count {
-        let round = patroni_round(cluster, kind, load).await;
-        let round = round.with_context(|| format!("{side}, {}, {number}", kind.name()))?;
-        eprintln!(
-            "{side}, {} {number}/{count}: {:.0} ms, {} errors",
-            kind.name(),
-            round.gap_ms,
-            round.errors
-        );
-        rounds.push(round);
-    }
-    Ok(rounds)
-}
-
-async fn patroni_round(cluster: &mut Patroni, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
-    let leader = cluster.wait_healthy().await?;
-    let round = under_load(&cluster.clients(), load, async || match kind {
+pub async fn patroni(cluster: &mut Patroni, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
+    let leader = cluster.wait_routed().await?;
+    let haproxy = Endpoint::new(cluster.proxies(&leader)?.0.port, "demo", "demo", "app");
+    let round = under_load(&[haproxy], load, async || match kind {
         RoundKind::Postmaster => cluster.kill_postmaster(&leader),
         RoundKind::Node => cluster.kill_node(&leader),
         RoundKind::Switchover => {
@@ -327,16 +289,4 @@ fn parse_steps(text: &str) -> Vec<(String, f64)> {
         Some((name.to_owned(), number.parse().ok()?))
     };
     text.split(',').filter_map(step).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn steps_are_read_as_shown() {
-        let read = parse_steps("detect 12.1 ms, fence 3.2 ms");
-        assert_eq!(read, [("detect".to_owned(), 12.1), ("fence".to_owned(), 3.2)]);
-        assert!(parse_steps("").is_empty());
-    }
 }

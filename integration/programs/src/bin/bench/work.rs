@@ -1,0 +1,199 @@
+//! Runs each kind of work on every side in turns. Like goes with like: the primary's node with PgBouncer, and another node
+//! with HAProxy before PgBouncer.
+
+use crate::Contender;
+use crate::kinds::{self, WorkKind};
+use crate::work_report::{WorkReport, WorkRun, WorkSamples};
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::patroni::{POOLED_DATABASE, Patroni};
+use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, pgbench, process};
+use serde::Serialize;
+use std::time::{Duration, Instant};
+
+const PEER: &str = "Patroni";
+/// How often one kind of work is measured before primaries that move end the run.
+const ATTEMPTS: usize = 3;
+/// The machine counts as quiet when its processors were idle for this share of `SETTLE_STEP`.
+const QUIET_SHARE: f64 = 0.8;
+const SETTLE_STEP: Duration = Duration::from_millis(100);
+const SETTLE_LIMIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+pub struct WorkOptions {
+    /// Seconds of one run of pgbench; 0 skips the kinds of work.
+    #[arg(long, default_value_t = 2)]
+    pub seconds: u64,
+    /// Runs of each side.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    repeats: u16,
+    /// Only these kinds of work.
+    #[arg(long = "kind", value_delimiter = ',')]
+    kinds: Vec<WorkKind>,
+    /// Only this pool mode.
+    #[arg(long)]
+    mode: Option<PoolingMode>,
+    /// Only this way in.
+    #[arg(long)]
+    entry: Option<EntryNode>,
+    /// Clients and replication use TLS on every side. Without it, only Quorate's nodes do among themselves.
+    #[arg(long)]
+    pub tls: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum PoolingMode {
+    Session,
+    Transaction,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum EntryNode {
+    /// The primary's node.
+    Primary,
+    /// Another node.
+    Other,
+}
+
+/// The name on the command line.
+pub fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+/// The chosen values, or else all.
+fn chosen<T: ValueEnum>(values: &[T]) -> &[T] {
+    if values.is_empty() { T::value_variants() } else { values }
+}
+
+/// One side's way from a client to its primary.
+#[derive(Debug)]
+struct WayIn {
+    side: String,
+    endpoint: Endpoint,
+    /// The proxies on the way.
+    pids: Vec<u32>,
+}
+
+/// The peer's comes first.
+async fn ways_in(
+    all: &[Contender],
+    peer: &Patroni,
+    mode: PoolingMode,
+    entry: EntryNode,
+) -> anyhow::Result<Vec<WayIn>> {
+    let (haproxy, pgbouncer) = peer.proxies(&peer.wait_routed().await?)?;
+    let proxies = if entry == EntryNode::Primary { &[pgbouncer][..] } else { &[haproxy, pgbouncer] };
+    let database = if mode == PoolingMode::Session { "app" } else { POOLED_DATABASE };
+    let endpoint = Endpoint::new(proxies[0].port, "demo", "demo", database);
+    let mut ways = vec![WayIn {
+        side: PEER.to_owned(),
+        endpoint,
+        pids: proxies.iter().map(|proxy| proxy.pid).collect(),
+    }];
+    for Contender { name, cluster } in all {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let mut nodes = vec![cluster.node(&view.primary()?.node)?.clone()];
+        if entry == EntryNode::Other {
+            nodes.insert(0, cluster.others(&nodes[0].name).remove(0));
+        }
+        let admin = AdminClient::open(&nodes).await?;
+        admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{}'", name_of(&mode))).await?;
+        // SHOW makes the entry node catch up with the leader's map.
+        admin.databases().await?;
+        ways.push(WayIn {
+            side: name.clone(),
+            endpoint: nodes[0].app(),
+            pids: nodes.iter().map(|node| node.pid).collect(),
+        });
+    }
+    Ok(ways)
+}
+
+pub async fn measure(
+    all: &[Contender],
+    peer: &Patroni,
+    options: &WorkOptions,
+    report: &mut WorkReport,
+) -> anyhow::Result<()> {
+    report.tls = options.tls;
+    for way in ways_in(all, peer, PoolingMode::Session, EntryNode::Primary).await? {
+        eprintln!("loading {}", way.side);
+        pgbench::fill(&way.endpoint.url(), kinds::SCALE).await?;
+        way.endpoint.session().await?.run(kinds::SCHEMA).await?;
+    }
+    // Kinds are outermost, so that what one leaves in the catalog slows only the later ones, on every side.
+    for &kind in chosen(&options.kinds) {
+        for &mode in chosen(options.mode.as_slice()) {
+            for &entry in chosen(options.entry.as_slice()) {
+                for attempt in 1.. {
+                    let ways = ways_in(all, peer, mode, entry).await?;
+                    let sides = take_turns(&ways, kind, options).await?;
+                    let after = ways_in(all, peer, mode, entry).await?;
+                    if ways.iter().map(|way| &way.pids).eq(after.iter().map(|way| &way.pids)) {
+                        let samples = WorkSamples { kind, mode, entry, sides };
+                        eprintln!("{samples}");
+                        report.samples.push(samples);
+                        break;
+                    }
+                    ensure!(attempt < ATTEMPTS, "the primaries keep moving; run on an idle machine");
+                    eprintln!("a primary has moved, so {} is measured again", name_of(&kind));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The order of the sides rotates, so that none always follows the same one.
+async fn take_turns(
+    ways: &[WayIn],
+    kind: WorkKind,
+    options: &WorkOptions,
+) -> anyhow::Result<Vec<(String, Vec<WorkRun>)>> {
+    let (protocol, clients, statements) = kind.script();
+    let script = tempfile::NamedTempFile::new()?;
+    std::fs::write(&script, statements)?;
+    let args = ["-M", protocol, "-f", &script.path().to_string_lossy(), "-j", "1", "--sampling-rate", "0.01"];
+    let url = |way: &WayIn| way.endpoint.url() + if options.tls { "?sslmode=require" } else { "" };
+    let mut sides = Vec::from_iter(ways.iter().map(|way| (way.side.clone(), Vec::new())));
+    for repeat in 0..usize::from(options.repeats) {
+        for turn in 0..ways.len() {
+            let at = (turn + repeat) % ways.len();
+            let way = &ways[at];
+            settle().await?;
+            let before = process::cpu_time(&way.pids)?;
+            let run = pgbench::run(&url(way), &args, clients, options.seconds).await;
+            let run = run.with_context(|| format!("{}, {}", way.side, name_of(&kind)))?;
+            let cpu = process::cpu_time(&way.pids)?.saturating_sub(before);
+            sides[at]
+                .1
+                .push(WorkRun { tps: run.tps, cpu_us: cpu.as_secs_f64() * 1e6 / run.transactions.max(1.0) });
+            way.endpoint.session().await?.run(kinds::CLEAN_UP).await?;
+        }
+    }
+    Ok(sides)
+}
+
+/// Waits a little for what a run has left to do, such as replay, so that the next side does not pay for it.
+pub async fn settle() -> anyhow::Result<()> {
+    // The first line of /proc/stat sums all processors. Its fourth number is idle time, and guests follow the eighth.
+    let ticks = || -> anyhow::Result<(f64, f64)> {
+        let text = std::fs::read_to_string("/proc/stat")?;
+        let numbers: Vec<f64> =
+            text.split_whitespace().skip(1).take(8).map(str::parse).collect::<Result<_, _>>()?;
+        Ok((*numbers.get(3).context("a short /proc/stat")?, numbers.iter().sum()))
+    };
+    let began = Instant::now();
+    while began.elapsed() < SETTLE_LIMIT {
+        let (idle, all) = ticks()?;
+        tokio::time::sleep(SETTLE_STEP).await;
+        let (idle_now, all_now) = ticks()?;
+        if idle_now - idle >= QUIET_SHARE * (all_now - all) {
+            break;
+        }
+    }
+    Ok(())
+}
