@@ -17,6 +17,9 @@ pub struct PresumedCatalog {
     pub catalog: Arc<Catalog>,
     /// Custom variables that database objects may set. PostgreSQL does not list them.
     pub variables: Vec<Box<[u8]>>,
+    /// Some while only [plain DDL](crate::sql::TextAnalysis::is_plain_ddl) has followed a valid read, so that `catalog` lacks
+    /// nothing but sequences and writes. After other DDL, the next read gets another number.
+    pub basis: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -82,15 +85,17 @@ impl KnownCatalog {
     }
 
     /// Called when possible DDL, or the end of its transaction, is sent. `mentions`: the variables in its
-    /// text.
-    pub fn define(self: &Arc<Self>, mentions: &[Box<[u8]>]) -> DdlGuard {
+    /// text. `basis`: that by which all of the transaction's DDL is plain.
+    pub fn define(self: &Arc<Self>, mentions: &[Box<[u8]>], basis: Option<u64>) -> DdlGuard {
         let mut inner = self.inner.lock();
         inner.defining += 1;
         let known = &inner.presumed.variables;
         let new: Vec<_> = mentions.iter().filter(|name| !known.contains(name)).cloned().collect();
-        if !new.is_empty() {
+        let basis = inner.presumed.basis.filter(|now| Some(*now) == basis);
+        if !new.is_empty() || basis != inner.presumed.basis {
             let catalog = Arc::clone(&inner.presumed.catalog);
-            inner.presumed = Arc::new(PresumedCatalog { catalog, variables: [&**known, &new].concat() });
+            inner.presumed =
+                Arc::new(PresumedCatalog { catalog, variables: [&**known, &new].concat(), basis });
         }
         self.forget(&mut inner);
         DdlGuard(Arc::clone(self))
@@ -112,9 +117,7 @@ impl KnownCatalog {
     }
 
     fn publish(&self, inner: &Inner, catalog: Option<Arc<Catalog>>) {
-        // Unique across gates, because sessions cache statement effects under it.
-        static NUMBERS: AtomicU64 = AtomicU64::new(1);
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        let number = new_number();
         self.known.store(Arc::new(Known { number, catalog, presumed: Arc::clone(&inner.presumed) }));
     }
 
@@ -147,11 +150,18 @@ impl KnownCatalog {
             variables.sort_unstable();
             variables.dedup();
         }
-        inner.presumed = Arc::new(PresumedCatalog { catalog: Arc::clone(&catalog), variables });
+        let basis = inner.presumed.basis.or_else(|| holds.then(new_number));
+        inner.presumed = Arc::new(PresumedCatalog { catalog: Arc::clone(&catalog), variables, basis });
         self.publish(&inner, holds.then_some(catalog));
         self.begun.send_replace(generation);
         holds
     }
+}
+
+/// Unique across gates, because sessions move with what they know under it.
+fn new_number() -> u64 {
+    static NUMBERS: AtomicU64 = AtomicU64::new(1);
+    NUMBERS.fetch_add(1, Ordering::Relaxed)
 }
 
 #[cfg(test)]
@@ -167,8 +177,8 @@ mod tests {
         let (number, known) = catalog.current();
         assert!(known.is_some());
 
-        let first = catalog.define(&[]);
-        let second = catalog.define(&[b"app.new"[..].into()]);
+        let first = catalog.define(&[], None);
+        let second = catalog.define(&[b"app.new"[..].into()], None);
         assert_eq!(catalog.presumed().variables, [b"app.new"[..].into()]);
         assert!(catalog.current().0 != number && catalog.current().1.is_none());
         assert_eq!(catalog.begin_reading(), None);
@@ -179,7 +189,7 @@ mod tests {
 
         let since = catalog.begin_reading().unwrap();
         // DDL starts and ends during the read.
-        drop(catalog.define(&[]));
+        drop(catalog.define(&[], None));
         assert!(!catalog.end_reading(since, 1, Catalog::default()));
         assert!(!catalog.presumed().variables.is_empty());
         let since = catalog.begin_reading().unwrap();

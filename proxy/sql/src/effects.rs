@@ -37,6 +37,10 @@ impl Effects {
 
     /// A function may change data. That is no session state, so only [`crate::writes_nothing`] sees it.
     pub(crate) const WRITES: Effects = Effects(1 << 13);
+    /// Instead of `DEFINES`; see [`TextAnalysis::is_plain_ddl`].
+    pub(crate) const DEFINES_PLAIN: Effects = Effects(1 << 14);
+    /// See [`TextAnalysis::uses_new_objects`].
+    pub(crate) const USES_NEW: Effects = Effects(1 << 15);
 
     pub const fn bits(self) -> u32 {
         self.0
@@ -78,6 +82,10 @@ pub struct TextAnalysis {
     pub named_by: Vec<u16>,
     /// Custom settings mentioned by a definition in the text.
     pub mentions: Vec<Box<[u8]>>,
+    /// Its DDL gives no name of the catalog another effect than advancing a sequence or writing.
+    pub is_plain_ddl: bool,
+    /// A statement follows other DDL than that, so the catalog may lack its effects.
+    pub uses_new_objects: bool,
 }
 
 impl TextAnalysis {
@@ -96,7 +104,14 @@ impl TextAnalysis {
     }
 
     pub(super) fn of_session(self) -> TextAnalysis {
-        TextAnalysis { effects: self.effects.without(Effects::WRITES), ..self }
+        let is_plain_ddl = self.effects.has(Effects::DEFINES_PLAIN) && !self.effects.has(Effects::DEFINES);
+        let effects = Effects::from_bits(self.effects.0).with(if is_plain_ddl {
+            Effects::DEFINES
+        } else {
+            Effects::NONE
+        });
+        let uses_new_objects = self.effects.has(Effects::USES_NEW) && effects != Effects::UNKNOWN;
+        TextAnalysis { effects, is_plain_ddl, uses_new_objects, ..self }
     }
 
     /// Adds all effects and names of `other`.

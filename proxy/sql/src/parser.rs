@@ -1,6 +1,7 @@
 //! A streaming parser that splits tokens into statements and collects their effects.
 
 mod commands;
+mod ddl;
 mod dynamic;
 mod plpgsql;
 mod set_config;
@@ -132,6 +133,8 @@ impl<'a> EffectParser<'a> {
         let now = &mut self.statements.current;
         match word {
             WordClass::Function(effects) => now.any = now.any.with(effects),
+            // Stored in a definition, even a call for the transaction alone counts.
+            WordClass::SetConfig => now.has_hidden_effects = true,
             WordClass::PgSettings => now.update = now.update.with(Effects::ANY_SETTING),
             _ => {}
         }
@@ -216,6 +219,9 @@ impl TokenSink for EffectParser<'_> {
         }
         let hash = words::hash(text);
         let word = words::find(text, hash);
+        if self.statements.current.is_ddl() {
+            self.ddl_word(text, word);
+        }
         if word == WordClass::Other && self.reads_names_only() {
             self.statements.current.words += 1;
             self.statements.current.before = word;

@@ -58,9 +58,30 @@ pub(super) struct StatementState {
     pub literal: bool,
     /// What kind of object is created or dropped, where that matters.
     pub kind: WordClass,
+    /// The word that names the kind has passed.
+    pub has_kind: bool,
+    /// The object may get effects that the names in the statement do not have.
+    pub has_hidden_effects: bool,
+    /// AS has passed.
+    pub has_query: bool,
+    /// ON COMMIT DROP.
+    pub drops_on_commit: bool,
 }
 
 impl StatementState {
+    pub fn is_ddl(&self) -> bool {
+        matches!(self.command, WordClass::Create | WordClass::Alter | WordClass::Drop)
+    }
+
+    /// Whether it may evaluate expressions or fire triggers. Creating a function does neither.
+    pub fn may_run_code(&self) -> bool {
+        match self.command {
+            WordClass::Create => self.kind != WordClass::Other,
+            WordClass::Drop | WordClass::Define => false,
+            _ => matches!(self.at, StatementPart::Names | StatementPart::Body | StatementPart::Composed),
+        }
+    }
+
     pub fn may_write(&self) -> bool {
         use WordClass::*;
         self.inserts || self.updates || matches!(self.command, Create | Alter | Drop | Define | Notify)
@@ -86,6 +107,10 @@ impl Default for StatementState {
             with_hold: false,
             literal: false,
             kind: WordClass::Other,
+            has_kind: false,
+            has_hidden_effects: false,
+            has_query: false,
+            drops_on_commit: false,
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Keeps a gate's [`KnownCatalog`](crate::KnownCatalog) current: reads it when the gate opens and after DDL.
+//! Keeps a gate's [`KnownCatalog`] current: reads it when the gate opens and after DDL.
 
 use super::{Gate, OpenGate, definitions};
+use crate::KnownCatalog;
 use crate::pipe::simulated::run_blocking;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,12 +30,24 @@ impl Gate {
     }
 }
 
+/// Sessions lose little while only plain DDL runs, and a read among it would not be valid.
+async fn wait_out_plain_ddl(catalog: &KnownCatalog) {
+    let (mut changes, began) = (None, Instant::now());
+    while catalog.presumed().basis.is_some()
+        && changes.replace(catalog.current().0) != Some(catalog.current().0)
+        && began.elapsed() < POLL_INTERVAL
+    {
+        tokio::time::sleep(MIN_REST).await;
+    }
+}
+
 async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf) {
     let catalog = Arc::clone(&gate.catalog);
     let mut wake = catalog.wake.subscribe();
     // The gate's and the server's change counts at the last valid read.
     let (mut read, mut counted) = (None, None);
     loop {
+        wait_out_plain_ddl(&catalog).await;
         wake.borrow_and_update();
         if !gate.is_generation(generation) {
             return;

@@ -7,7 +7,7 @@ use super::prepared::PreparedStatements;
 use crate::codec::frontend::bound_value;
 use crate::codec::gate_message::EffectsReport;
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::known_catalog::{DdlGuard, KnownCatalog};
+use crate::known_catalog::{DdlGuard, KnownCatalog, PresumedCatalog};
 use crate::sql::named::{self, PreparedReference, Verb};
 use crate::sql::{self, ANY_VARIABLE, Effects, StreamingAnalyser, TextAnalysis};
 use std::collections::BTreeMap;
@@ -59,41 +59,53 @@ struct Reader {
     standard_strings: bool,
     /// Set if the transaction ran DDL, which the cached catalog lacks: the variables that it mentioned.
     defined: Option<Vec<Box<[u8]>>>,
+    /// The [basis](PresumedCatalog::basis) by which all of that DDL is plain.
+    defined_on: Option<u64>,
+    /// The basis on which the last text with DDL was read.
+    read_on: Option<u64>,
 }
 
 impl Reader {
     /// Returns the text's effects and whether the catalog was unknown.
-    fn read(&self, text: &[u8], catalog: Option<&Arc<KnownCatalog>>) -> (TextAnalysis, bool) {
+    fn read(&mut self, text: &[u8], catalog: Option<&Arc<KnownCatalog>>) -> (TextAnalysis, bool) {
         let read = if self.standard_strings { sql::analyse_standard } else { sql::analyse };
         let text = c_string(text).map_or(text, |(text, _)| text);
-        let known = catalog.and_then(|catalog| catalog.current().1).filter(|_| self.defined.is_none());
-        let (mut reading, unread) = match known {
-            Some(known) => (read(text, Some(&known)), false),
-            None => match read(text, None) {
-                reading if reading.effects != Effects::UNKNOWN => (reading, false),
-                _ => {
-                    let presumed = catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
-                    let mut reading = read(text, Some(&presumed.catalog));
-                    self.presume(&mut reading, catalog);
-                    (reading, true)
-                }
-            },
-        };
+        let presumed = || catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
+        let mut used = catalog.and_then(|catalog| catalog.current().1).filter(|_| self.defined.is_none());
+        let (mut reading, mut unread) = (read(text, used.as_deref()), false);
+        if used.is_none() && reading.effects == Effects::UNKNOWN {
+            let presumed = presumed();
+            reading = read(text, Some(used.insert(Arc::clone(&presumed.catalog))));
+            reading.effects = reading.effects.with(Effects::SEQUENCE);
+            unread = !self.can_rely_on(&presumed);
+        }
         if reading.effects.has(Effects::DEFINES) {
             reading.mentions = sql::mentioned(text);
-            let presumed = catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
+            let presumed = presumed();
             if sql::uses_any_variable(text, &presumed.catalog) {
                 reading.mentions.push(ANY_VARIABLE.into());
             }
+            self.read_on =
+                presumed.basis.filter(|_| used.is_some_and(|used| Arc::ptr_eq(&used, &presumed.catalog)));
+        }
+        unread |= reading.uses_new_objects;
+        if unread {
+            self.presume(&mut reading, catalog);
         }
         (reading, unread)
+    }
+
+    /// Whether the catalog lacks nothing but sequences, also of what this transaction has defined.
+    fn can_rely_on(&self, presumed: &PresumedCatalog) -> bool {
+        presumed.basis.is_some() && (self.defined.is_none() || self.defined_on == presumed.basis)
     }
 
     /// Assumes that the statement set every variable that a database object may set.
     #[cold]
     fn presume(&self, reading: &mut TextAnalysis, catalog: Option<&Arc<KnownCatalog>>) {
         let presumed = catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
-        for name in presumed.variables.iter().chain(self.defined.iter().flatten()) {
+        let of_text = if reading.uses_new_objects { &reading.mentions[..] } else { &[] };
+        for name in presumed.variables.iter().chain(self.defined.iter().flatten()).chain(of_text) {
             if **name == *ANY_VARIABLE {
                 // Unnamed custom variables cannot be queried, so the session stays on its backend.
                 reading.effects = reading.effects.with(Effects::ANY_SETTING);
@@ -103,7 +115,9 @@ impl Reader {
         }
     }
 
-    fn defines(&mut self, mentions: Vec<Box<[u8]>>) {
+    fn defines(&mut self, mentions: Vec<Box<[u8]>>, is_plain: bool) {
+        let is_first = self.defined.is_none();
+        self.defined_on = self.read_on.filter(|_| is_plain && (is_first || self.defined_on == self.read_on));
         let all = self.defined.get_or_insert_default();
         all.extend(mentions);
         all.sort_unstable();
@@ -214,6 +228,8 @@ impl LargeText {
 
     pub fn finish(self) -> TextAnalysis {
         let mut reading = self.reader.finish();
+        // The catalog may have changed while the text arrived.
+        reading.is_plain_ddl = false;
         if reading.effects.has(Effects::DEFINES) {
             reading.mentions = self.mentions;
         }
@@ -293,21 +309,26 @@ impl EffectsTracker {
             }
             _ => return None,
         };
-        self.note_definitions(place, catalog);
+        self.note_definitions(place, catalog, unread);
         let done = Execution { reading: &self.now, unread };
         (!done.is_nothing()).then_some(done)
     }
 
     /// Invalidates the shared catalog when DDL runs or commits.
-    fn note_definitions(&mut self, place: MessagePosition, catalog: Option<&Arc<KnownCatalog>>) {
+    fn note_definitions(
+        &mut self,
+        place: MessagePosition,
+        catalog: Option<&Arc<KnownCatalog>>,
+        unread: bool,
+    ) {
         let defines = self.now.effects.has(Effects::DEFINES);
         if defines {
-            self.reader.defines(std::mem::take(&mut self.now.mentions));
+            self.reader.defines(std::mem::take(&mut self.now.mentions), self.now.is_plain_ddl && !unread);
         }
         if let Some(mentions) = &self.reader.defined
             && (defines || place.ends_block)
         {
-            self.defining = catalog.map(|catalog| catalog.define(mentions));
+            self.defining = catalog.map(|catalog| catalog.define(mentions, self.reader.defined_on));
             self.defined_after = place.answers;
         }
     }
@@ -364,11 +385,17 @@ impl EffectsTracker {
                 }
                 _ => self.reader.read(whole, catalog),
             };
+            all.0.uses_new_objects |= all.0.effects.has(Effects::DEFINES);
             all.0.effects = all.0.effects.with(reading.effects);
+            all.0.mentions.extend(reading.mentions);
             all.0.settings.extend(reading.settings);
             all.0.placeholders.extend(reading.placeholders);
             all.0.named_by.extend(reading.named_by);
             all.1 |= unread;
+        }
+        if all.0.uses_new_objects {
+            self.reader.presume(&mut all.0, catalog);
+            all.1 = true;
         }
         all
     }
@@ -381,13 +408,14 @@ impl EffectsTracker {
         catalog: Option<&Arc<KnownCatalog>>,
     ) -> Execution<'_> {
         self.now = reading;
-        let unread =
-            self.reader.defined.is_some() || catalog.is_none_or(|catalog| catalog.current().1.is_none());
+        let unread = self.now.uses_new_objects
+            || self.reader.defined.is_some()
+            || catalog.is_none_or(|catalog| catalog.current().1.is_none());
         if unread {
             self.reader.presume(&mut self.now, catalog);
         }
         self.unnamed = Some((number_of(catalog), self.now.clone(), unread));
-        self.note_definitions(place, catalog);
+        self.note_definitions(place, catalog, unread);
         Execution { reading: &self.now, unread }
     }
 
@@ -414,7 +442,7 @@ impl EffectsTracker {
                 return false;
             };
             self.now = reading;
-            let is_old = number != number_of(catalog) || self.reader.defined.is_some();
+            let is_old = number != number_of(catalog);
             if is_old && !unread {
                 self.reader.presume(&mut self.now, catalog);
             }
@@ -493,7 +521,7 @@ impl EffectsTracker {
 
     pub fn on_detach(&mut self) {
         let (unnamed, beyond) = (self.unnamed.take(), std::mem::take(&mut self.beyond));
-        let reader = Reader { standard_strings: self.reader.standard_strings, defined: None };
+        let reader = Reader { standard_strings: self.reader.standard_strings, ..Reader::default() };
         *self = EffectsTracker { reader, unnamed, beyond, ..EffectsTracker::default() };
     }
 }

@@ -318,6 +318,59 @@ async fn ordinary_statements_are_harmless() {
     assert_eq!(reading.settings, [Box::from(&b"app.tenant"[..])]);
 }
 
+/// Whether every query that names one relation has the same effects by both catalogs, apart from sequences.
+fn keeps_effects(before: &Catalog, after: &Catalog, relations: &[String]) -> bool {
+    let uses = ["table {}", "insert into {} values (1)", "delete from {}"];
+    relations.iter().flat_map(|name| uses.map(|text| text.replace("{}", name))).all(|text| {
+        let [before, after] = [before, after].map(|catalog| analyse(text.as_bytes(), Some(catalog)));
+        after.effects.without(before.effects.with(Effects::SEQUENCE)).is_none()
+            && after.placeholders.iter().all(|name| before.placeholders.contains(name))
+    })
+}
+
+/// Sessions go on with the old catalog after plain DDL. The other statements show what they would then miss.
+#[tokio::test]
+async fn plain_ddl_adds_no_effects() {
+    let postgres = Postgres::start().await;
+    let admin = postgres.admin().await;
+    admin.batch_execute(DEFINED).await.unwrap();
+    let dormant = "create table idle (a int); create trigger watch after insert on idle execute function on_change();
+        alter table idle disable trigger watch; create table open (a int); create policy p on open using (outer_one() = 1);
+        create table tree (a int) partition by list (a); create table spare (id int primary key)";
+    admin.batch_execute(dormant).await.unwrap();
+    let mut before = read_catalog(&postgres.socket(), "app").await.unwrap();
+    for (is_plain, text) in [
+        (true, "create table a (id serial primary key, n int check (n > 0), at timestamptz default now())"),
+        (true, "alter table a add note text, add other bigserial"),
+        (true, "create unlogged table b (like a including all); alter table b rename to c"),
+        (true, "create or replace view d as select nextval('a_id_seq'), harmless(n) from a"),
+        (true, "do $$ begin create table e (a int references a on delete cascade); end $$"),
+        (false, "alter table a alter n set default outer_one()"),
+        (false, "alter table watched rename to renamed"),
+        (false, "alter table idle enable trigger watch"),
+        (false, "alter table open enable row level security"),
+        (false, "alter table tree attach partition renamed default"),
+        (false, "alter table referencing add foreign key (id) references spare on delete cascade not valid"),
+        (false, "create table f (like with_check including all)"),
+        (false, "create table g (a text default set_config('app.new', '', true))"),
+        (false, "create view h as select names_one_locally()"),
+        (false, "create or replace temp view i as table pg_settings; create view j as table pg_settings"),
+        (
+            false,
+            "create table k (a int); create trigger watch after insert on k execute function on_change()",
+        ),
+    ] {
+        assert_eq!(analyse(text.as_bytes(), Some(&before)).is_plain_ddl, is_plain, "{text}");
+        admin.batch_execute(text).await.unwrap();
+        let after = read_catalog(&postgres.socket(), "app").await.unwrap();
+        let names = "select relname::text from pg_class where oid >= 16384";
+        let names: Vec<String> =
+            admin.query(names, &[]).await.unwrap().iter().map(|row| row.get(0)).collect();
+        assert_eq!(keeps_effects(&before, &after, &names), is_plain, "{text}");
+        before = after;
+    }
+}
+
 /// A volatile built-in counts as having any effect until it is classified.
 #[tokio::test]
 async fn volatile_functions_are_classified() {
@@ -366,7 +419,7 @@ async fn a_gate_knows_its_catalog() {
     let (first, effects) = known(0).await;
     assert_eq!(effects, Effects::NONE);
 
-    let defining = gate.catalog.define(&[]);
+    let defining = gate.catalog.define(&[], None);
     assert!(gate.catalog.current().1.is_none());
     let made = "create function made_later() returns void language plpgsql as $$ begin listen x; end $$";
     postgres.admin().await.batch_execute(made).await.unwrap();

@@ -179,6 +179,53 @@ async fn a_setting_that_a_new_function_named_stays_with_its_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_a_text_defines_and_uses_at_once_stays_with_its_client() {
+    let postgres = Postgres::start().await;
+    let cluster = sharing(&postgres, 1).await;
+    let (client, other) = (cluster.connect(1).await, cluster.connect(1).await);
+    let is_read = async || cluster.gate(1).catalog.current().1.is_some();
+    let table = "create table numbered (id serial); insert into numbered default values";
+    soon(client.batch_execute(table)).await.unwrap();
+    assert_eq!(code(&soon(other.batch_execute("select lastval()")).await.unwrap_err()), "55000");
+    // Asking has pinned it to the only backend.
+    drop(other);
+    let other = cluster.connect(1).await;
+
+    until("the catalog is read", is_read).await;
+    let function = "create function f() returns text language sql as $$ select set_config('my.b', '7', false) $$; select f()";
+    soon(client.batch_execute(function)).await.unwrap();
+    assert_eq!(text(&other, "select coalesce(current_setting('my.b', true), '')").await, "");
+    assert_eq!(text(&client, "select current_setting('my.b', true)").await, "7");
+}
+
+/// Each state query would double the time of a migration's statement.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_catalog_serves_through_plain_ddl_unless_other_ddl_overlaps() {
+    let postgres = Postgres::start().await;
+    let cluster = sharing(&postgres, 2).await;
+    let (client, other, gate) = (cluster.connect(1).await, cluster.connect(2).await, cluster.gate(1));
+    let define = async |body: &str| {
+        let sql = format!("create or replace function f() returns text language sql as $$ select {body} $$");
+        soon(other.batch_execute(&sql)).await.unwrap();
+        until("the catalog is read", async || gate.catalog.current().1.is_some()).await;
+        gate.catalog.presumed().basis.unwrap()
+    };
+    let basis = define("'x'").await;
+    for sql in
+        ["begin", "create table m (id serial)", "alter table m add b text default f()", "table m", "commit"]
+    {
+        soon(client.execute(sql, &[])).await.unwrap();
+        assert_eq!(gate.catalog.presumed().basis, Some(basis), "{sql}");
+    }
+
+    // The default is harmless when it is set, and no longer when that is committed.
+    soon(client.batch_execute("begin; create table n (b text default f())")).await.unwrap();
+    let basis = define("set_config('my.b', '7', false)").await;
+    soon(client.batch_execute("commit")).await.unwrap();
+    assert_ne!(gate.catalog.presumed().basis, Some(basis));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn notifications_come_while_a_client_listens() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;

@@ -6,9 +6,6 @@ use crate::settings::{self, MAX_NAME, SetTarget};
 use crate::statement::{Mention, StatementPart, StatementState};
 use crate::words::{self, WordClass};
 
-/// Effects that a backend cannot be queried for.
-const UNQUERYABLE: Effects = Effects::LIBRARY.with(Effects::RANDOM);
-
 impl EffectParser<'_> {
     /// Handles the first word of a statement.
     pub(super) fn command(&mut self, word: WordClass) {
@@ -53,12 +50,6 @@ impl EffectParser<'_> {
             WordClass::Hold if now.before != WordClass::Without => now.with_hold = true,
             WordClass::Serial => (now.insert, now.derived) = (now.insert.with(Effects::SEQUENCE), true),
             WordClass::Derived => now.derived = true,
-            WordClass::Relation | WordClass::View | WordClass::Index | WordClass::Extension
-                if now.kind == WordClass::Other && now.words <= 2 =>
-            {
-                now.kind = word;
-                now.derived |= word == WordClass::View;
-            }
             // Semicolons within BEGIN ATOMIC do not end the CREATE statement.
             WordClass::Atomic if now.command == WordClass::Create => now.blocks = 1,
             WordClass::Case if now.blocks > 0 || block => now.blocks += 1,
@@ -81,8 +72,13 @@ impl EffectParser<'_> {
             s.current.any = s.current.any.with(Effects::ANY_SETTING);
             s.calls.clear();
         }
-        let effects = self.effects();
+        let mut effects = self.effects();
         let s = &mut *self.statements;
+        // The catalog lacks what the text has defined so far.
+        if s.reading.effects.has(Effects::DEFINES.with(Effects::DEFINES_PLAIN)) && s.current.may_run_code() {
+            let is_plain = !s.reading.effects.has(Effects::DEFINES);
+            effects = effects.with(if is_plain { Effects::SEQUENCE } else { Effects::USES_NEW });
+        }
         s.reading.effects = s.reading.effects.with(effects);
         if s.mode.body && s.current.may_write() {
             s.reading.effects = s.reading.effects.with(Effects::WRITES);
@@ -94,8 +90,7 @@ impl EffectParser<'_> {
     }
 
     fn effects(&mut self) -> Effects {
-        let catalog = self.catalog;
-        let always = catalog.map_or(Effects::NONE, |c| c.always);
+        let always = self.catalog.map_or(Effects::NONE, |c| c.always);
         let s = &mut *self.statements;
         let now = s.current;
         let inserted = if now.inserts { now.insert } else { Effects::NONE };
@@ -139,31 +134,7 @@ impl EffectParser<'_> {
             }
             _ => return Effects::UNKNOWN,
         }
-        // The statement is DDL.
-        let mentioned = now.any.with(now.insert).with(now.update);
-        let made_of = if now.derived { mentioned } else { now.any }.without(Effects::WRITES);
-        let defining = catalog.map_or(Effects::UNKNOWN, |c| c.defining);
-        defining.with(match now.command {
-            // An extension's script is assumed not to run LOAD or `setseed`.
-            WordClass::Create | WordClass::Alter if now.kind == WordClass::Extension => {
-                Effects::UNKNOWN.without(UNQUERYABLE)
-            }
-            // These objects depend only on what their definitions name.
-            WordClass::Create if made_of.is_none() && now.temporary => Effects::TEMPORARY,
-            WordClass::Create if made_of.is_none() && now.kind == WordClass::Index => always,
-            // A table rewrite evaluates defaults and checks.
-            WordClass::Alter => mentioned.with(always).with(Effects::DEFINES),
-            // Dropping adds no effects, so the stale catalog errs on the safe side.
-            WordClass::Drop
-                if matches!(now.kind, WordClass::Relation | WordClass::View | WordClass::Index) =>
-            {
-                Effects::ENDS
-            }
-            WordClass::Drop => Effects::ENDS.with(Effects::DEFINES),
-            WordClass::Define => Effects::DEFINES,
-            // The search path may begin with the temporary schema.
-            _ => used.with(Effects::DEFINES).with(Effects::TEMPORARY),
-        })
+        self.ddl_effects(&now, used, always)
     }
 
     /// Adds the settings that the statement's functions and relations change.
