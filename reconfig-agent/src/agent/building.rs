@@ -10,7 +10,7 @@ use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, R
 use quorate_model::backups::RestoreSpec;
 use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
-use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
+use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState, SettingOwner};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -100,10 +100,12 @@ impl Agent {
             Err(error) => return Err(error.into()),
         }
         let map = self.map();
-        let is_empty = creating
-            && !map.backups.restores.contains_key(&database.id)
-            && map.database_value(database.id, &TEMPLATE).is_none();
-        let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty);
+        let is_restore = creating && map.backups.restores.contains_key(&database.id);
+        let is_empty = creating && !is_restore && map.database_value(database.id, &TEMPLATE).is_none();
+        // The default spares a primary's clients. Those of a restore are waiting for this copy.
+        let is_urgent =
+            is_restore && map.setting(SettingOwner::Database(database), &COPY_RATE).source.is_none();
+        let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty && !is_urgent);
         let seed = async {
             if database.is_following() {
                 return self.seed_from_region(replica).await;

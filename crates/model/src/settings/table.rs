@@ -136,7 +136,7 @@ settings! {
     /// How fast each node reads for scrubs.
     SCRUB_RATE "scrub_rate": Quantity(BytesPerSecond, MB, 1 << 34) = "20971520", CLUSTER, Replication, needs Repair;
     // The range of pg_basebackup's --max-rate.
-    /// How fast a new replica copies the data files.
+    /// How fast a new replica copies the data files. The default does not slow a restore; a rate that is set does.
     COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication, needs FailoverSettings;
 
     /// Whether clients can use logical replication. A change restarts the replicas, with a switchover.
