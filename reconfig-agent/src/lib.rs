@@ -9,6 +9,7 @@
 //! [`agent::GateControl`].
 
 pub mod agent;
+mod controls;
 pub mod coordinator;
 pub mod decide;
 pub mod instance;

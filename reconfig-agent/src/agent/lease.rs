@@ -3,6 +3,7 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
+use crate::controls;
 use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, ReplicaId};
 use std::collections::BTreeMap;
@@ -69,7 +70,7 @@ impl Agent {
         if state.leading.is_none() {
             return;
         }
-        let until = if record.is_read_only() || record.current.is_single() {
+        let until = if record.is_read_only() || record.current.is_single() || controls::is_off("lease") {
             let is_alone = record.current.primary == replica.id
                 && state.is_current_record(record)
                 && state.check_leading(replica.id, record.epoch).is_ok();

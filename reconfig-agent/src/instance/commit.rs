@@ -16,7 +16,8 @@ use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::sync_names::SyncStandbyNames;
 use super::{Inner, Instance};
-use quorate_model::configuration::sync_names_setting;
+use crate::controls;
+use quorate_model::configuration::{SINGLE_SYNC_NAMES, sync_names_setting};
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,7 @@ impl Instance {
     /// walsenders pick it up later (safety:cut-before-uncount).
     pub async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
         SyncStandbyNames::parse(names)?;
+        let names = if controls::is_off("quorum") { SINGLE_SYNC_NAMES } else { names };
         within("setting the sync names", SYNC_NAMES_DEADLINE, self.inner.set_sync_names(names)).await
     }
 
