@@ -11,6 +11,11 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
         anyhow::ensure!(given.is_file(), "QUORATE_BIN={} is no file", given.display());
         return Ok(given);
     }
+    built_quorate()
+}
+
+/// The daemon that was built with this program, whatever `QUORATE_BIN` says.
+pub fn built_quorate() -> anyhow::Result<PathBuf> {
     if is_plain_cargo_test() {
         build_daemon()?;
     }

@@ -16,6 +16,12 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 pub const LEDGER_DIGEST: &str = "SELECT count(*) || ' rows, hash ' || \
     coalesce(sum(hashint8(client * 1000000000::bigint + seq)), 0) FROM ledger";
 
+/// A row for each logged table of the schema `public`: its name, its row count and a checksum of all values.
+pub const TABLE_DIGESTS: &str = "SELECT current_database() || '.' || relname || ': ' || (xpath('//digest/text()', \
+    query_to_xml(format($$SELECT count(*) || ' rows, hash ' || coalesce(sum(hashtextextended(t::text, 0)), 0) \
+    AS digest FROM %I t$$, relname), false, true, '')))[1] FROM pg_class \
+    WHERE relnamespace = 'public'::regnamespace AND relkind = 'r' AND relpersistence = 'p' ORDER BY relname";
+
 /// Waits until all replicas return the same text for `sql`. Writes must have stopped.
 pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
     wait::until("all replicas are equal", CATCH_UP_LIMIT, async || {

@@ -13,6 +13,18 @@ pub fn write(path: &Path, tables: &str, other_versions: &str, took: Duration) ->
 }
 
 fn machine(other_versions: &str, took: Duration) -> String {
+    let version = binaries::postgres("postgres").map(|p| output_of(Command::new(p).arg("--version")));
+    format!(
+        "{}; {}; {}; {other_versions}. The run took {} minutes.",
+        output_of(Command::new("date").arg("+%Y-%m-%d")),
+        hardware(),
+        version.unwrap_or_default(),
+        took.as_secs() / 60,
+    )
+}
+
+/// This machine's processors, memory and kernel.
+pub fn hardware() -> String {
     let cpus = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpus.lines().find_map(|l| l.strip_prefix("model name")?.split_once(':').map(|m| m.1.trim()));
     let cores = cpus.lines().filter(|l| l.starts_with("processor")).count();
@@ -21,16 +33,8 @@ fn machine(other_versions: &str, took: Duration) -> String {
         .lines()
         .find_map(|l| l.strip_prefix("MemTotal:")?.trim().split(' ').next()?.parse().ok())
         .unwrap_or(0);
-    let version = binaries::postgres("postgres").map(|p| output_of(Command::new(p).arg("--version")));
-    format!(
-        "{}; {cores} cores ({}), {} GiB; Linux {}; {}; {other_versions}. The run took {} minutes.",
-        output_of(Command::new("date").arg("+%Y-%m-%d")),
-        model.unwrap_or("unknown"),
-        kib >> 20,
-        output_of(Command::new("uname").arg("-r")),
-        version.unwrap_or_default(),
-        took.as_secs() / 60,
-    )
+    let kernel = output_of(Command::new("uname").arg("-r"));
+    format!("{cores} cores ({}), {} GiB; Linux {kernel}", model.unwrap_or("unknown"), kib >> 20)
 }
 
 /// Returns a program's trimmed output, or the error that kept it from starting.

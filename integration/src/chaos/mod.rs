@@ -1,32 +1,45 @@
-//! Injects a sequence of faults into the [containers](crate::containers) under the ledger's load.
+//! Injects a sequence of faults into the [containers](crate::containers) under the load of the ledger and the [checks].
 //!
-//! Each fault hits a whole cluster, is verified and undone. A run fails on a lost commit, a stale read, a fault without
+//! Each fault hits a whole cluster, is verified and undone. A run fails on a violation of a check, a fault without
 //! effect, a daemon that crashes, or a cluster that does not become whole again.
 
+pub mod checks;
+mod controls;
 mod inflict;
 mod plan;
+pub mod report;
 
+pub use controls::ChaosControl;
 pub use plan::ChaosKind;
 
 use crate::admin::DatabaseView;
-use crate::containers::{ComposeCluster, HEAL_LIMIT, NODES};
-use crate::faults::{FaultReport, FaultTiming};
+use crate::containers::{ComposeCluster, HEAL_LIMIT, NODES, SECOND_DATABASE};
+use crate::faults::FaultTiming;
 use crate::gaps::Micros;
 use crate::ledger::LedgerPlan;
-use crate::{Endpoint, Ledger};
+use crate::{DEMO_DATABASE, Endpoint, Ledger, wait};
 use anyhow::{Context, ensure};
+use checks::finding::{self, ChaosCheck, CheckFinding};
+use checks::footprint;
+use checks::workloads::{CheckWorkloads, SHARED_BACKENDS};
 use inflict::Strike;
 use plan::ChaosFault;
+use report::ChaosReport;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 const WRITERS: usize = 10;
 /// Fifteen clients must leave two processors to five nodes.
 const PACE: Duration = Duration::from_millis(20);
+/// The same for the twenty clients of the checks, between statements.
+const PAUSE: Duration = Duration::from_millis(60);
 /// Commits that must pass before a fault, and after it.
 const COMMITS: u64 = 40;
 /// Faults per ledger. Recreating its table keeps base backups quick.
 const BATCH_FAULTS: usize = 22;
+/// Faults that end no daemon, so that leaks add up.
+const SOAK_KINDS: [ChaosKind; 4] =
+    [ChaosKind::PausePrimary, ChaosKind::PauseOther, ChaosKind::CutPrimary, ChaosKind::CutOthers];
 
 /// A run goes on until both `count` and `time` are reached.
 #[derive(Clone, Debug)]
@@ -35,6 +48,8 @@ pub struct ChaosOptions {
     pub kinds: Vec<ChaosKind>,
     pub count: usize,
     pub time: Duration,
+    /// Further faults at the end, which all daemons live through. `None` is a quarter as many as the others.
+    pub soak: Option<usize>,
     /// Deletes an acknowledged row, which must fail the run.
     pub plant_loss: bool,
 }
@@ -43,40 +58,162 @@ pub struct ChaosOptions {
 pub async fn run(
     cluster: &ComposeCluster,
     options: &ChaosOptions,
-    report: &mut FaultReport,
+    report: &mut ChaosReport,
 ) -> anyhow::Result<()> {
+    let second = create_second(cluster).await?;
+    let mut plan = BatchPlan { seed: options.seed, second: Some(second), plant_loss: false };
+    // Without faults, so that the start is measured on daemons that have served every client.
+    batch_and_rest(cluster, std::iter::empty(), &plan, report).await?;
+    plan.plant_loss = options.plant_loss;
+
     let began = Instant::now();
     let mut faults = plan::faults(options.seed, &options.kinds)
         .zip(1..)
-        .take_while(|(_, number)| *number <= options.count || began.elapsed() < options.time);
+        .take_while(|(_, number)| *number <= options.count || began.elapsed() < options.time)
+        .map(|(fault, _)| fault)
+        .peekable();
+    while faults.peek().is_some() {
+        batch_and_rest(cluster, faults.by_ref().take(BATCH_FAULTS), &plan, report).await?;
+    }
+    let count = report.faults.len();
+    report.planned_faults = Some(count);
+    let mut soak =
+        plan::faults(!options.seed, &SOAK_KINDS).take(options.soak.unwrap_or(count / 4)).peekable();
+    while soak.peek().is_some() {
+        batch_and_rest(cluster, soak.by_ref().take(BATCH_FAULTS), &plan, report).await?;
+    }
+
+    let shared =
+        report.checks.get(&ChaosCheck::Tenants).and_then(|found| found.examined.get(SHARED_BACKENDS));
+    ensure!(shared > Some(&0), "no backend has served two tenants, so their check proves nothing");
+    check_footprint(cluster, report).await
+}
+
+/// Gives tenants a second logical server, whose database has one backend for each node. Returns the database's name.
+async fn create_second(cluster: &ComposeCluster) -> anyhow::Result<&'static str> {
+    let (server, database) = SECOND_DATABASE.split_once('.').context("a name is server.database")?;
+    cluster.wait_whole(&NODES).await?;
+    let admin = cluster.admin(NODES[0]).await?;
+    if admin.databases().await?.iter().all(|row| row.server != server) {
+        admin.rows(&format!("CREATE SERVER {server} ADMIN demo PASSWORD 'demo'")).await?;
+        admin.run_operation(&format!("CREATE DATABASE {SECOND_DATABASE}"), HEAL_LIMIT).await?;
+    }
+    set_pool(cluster, SECOND_DATABASE, "transaction", 1).await?;
+    Ok(database)
+}
+
+async fn set_pool(cluster: &ComposeCluster, database: &str, mode: &str, size: u32) -> anyhow::Result<()> {
+    order(cluster, &format!("ALTER DATABASE {database} SET pool_size = {size}")).await?;
+    order(cluster, &format!("ALTER DATABASE {database} SET pool_mode = '{mode}'")).await
+}
+
+/// For a statement that can be repeated: the map may be changing its leader.
+async fn order(cluster: &ComposeCluster, statement: &str) -> anyhow::Result<()> {
+    let ask = async || Ok(cluster.admin(NODES[0]).await?.rows(statement).await.map(drop));
+    wait::until(statement, HEAL_LIMIT, ask).await
+}
+
+struct BatchPlan {
+    seed: u64,
+    /// A further database for tenants.
+    second: Option<&'static str>,
+    plant_loss: bool,
+}
+
+/// Runs a batch, and examines the cluster once its clients have gone.
+async fn batch_and_rest(
+    cluster: &ComposeCluster,
+    faults: impl Iterator<Item = ChaosFault>,
+    plan: &BatchPlan,
+    report: &mut ChaosReport,
+) -> anyhow::Result<()> {
+    let mode = ["transaction", "session"][report.rests.len() % 2];
+    set_pool(cluster, DEMO_DATABASE, mode, 4).await?;
+    batch(cluster, faults, plan, report).await?;
+
+    cluster.wait_whole(&NODES).await?;
+    let copies = match cluster.ledgers_agree(&NODES).await {
+        Ok(tables) => CheckFinding::of("tables, each on three replicas", tables.lines().count(), None),
+        Err(error) => CheckFinding::of("failed comparisons", 1, [format!("{error:#}")]),
+    };
+    report.add([(ChaosCheck::Copies, copies)]);
+    report.verify()?;
+    cluster.ensure_no_panics().await?;
+
+    // How many idle backends a pool keeps depends on the load.
+    set_pool(cluster, DEMO_DATABASE, "session", 4).await?;
+    for database in [DEMO_DATABASE, SECOND_DATABASE] {
+        order(cluster, &format!("RECONNECT DATABASE {database}")).await?;
+    }
+    tokio::time::sleep(footprint::SETTLING).await;
+    report.add_rest(footprint::measure(cluster).await?);
+    report.save()
+}
+
+/// Runs faults under new clients and tables, and judges what the clients saw, also if a fault has failed.
+async fn batch(
+    cluster: &ComposeCluster,
+    faults: impl Iterator<Item = ChaosFault>,
+    plan: &BatchPlan,
+    report: &mut ChaosReport,
+) -> anyhow::Result<()> {
     let ports: Vec<Endpoint> = NODES.iter().map(|node| cluster.app(node)).collect();
-    while let Some(first) = faults.next() {
+    let seed = plan.seed.wrapping_add(report.faults.len() as u64);
+    let workloads = CheckWorkloads::begin(&ports, plan.second, PAUSE, seed).await?;
+    let ledger = Ledger::begin(LedgerPlan::over(&ports, WRITERS).paced(PACE)).await?;
+    let (origin, mut windows) = (report.now().saturating_sub(ledger.now()), Vec::new());
+    let steps = async {
         let mut view = cluster.wait_whole(&NODES).await?;
-        let ledger = Ledger::begin(LedgerPlan::over(&ports, WRITERS).paced(PACE)).await?;
-        let mut windows = Vec::new();
-        for (fault, number) in [first].into_iter().chain(faults.by_ref().take(BATCH_FAULTS - 1)) {
+        for fault in faults {
+            let number = report.faults.len() + 1;
             let outcome = one(cluster, &ledger, &fault, &mut view).await;
-            let (done, window) = outcome.with_context(|| format!("fault {number}, {fault:?}"))?;
-            let seconds = began.elapsed().as_secs();
-            eprintln!("{}:{:02} {number} {}: {done}", seconds / 60, seconds % 60, fault.kind.name());
+            let (told, window) = outcome.with_context(|| format!("fault {number}, {fault:?}"))?;
+            let seconds = report.now() / 1_000_000;
+            eprintln!("{}:{:02} {number} {}: {told}", seconds / 60, seconds % 60, fault.kind.name());
+            report.add_fault(window.kind.name(), origin + window.time.start, window.healed_after, told);
             windows.push(window);
         }
-        if options.plant_loss {
+        workloads.progress().await?;
+        if plan.plant_loss {
             plant_loss(&ports[0]).await?;
         }
-        let verdict = tokio::time::timeout(2 * HEAL_LIMIT, ledger.end(&ports[0])).await;
-        let verdict = verdict.context("the ledger's clients do not end")??;
+        anyhow::Ok(())
+    };
+    let outcome = steps.await;
+
+    let ends = async { tokio::join!(ledger.end_with_history(&ports[0]), workloads.end()) };
+    let ended = tokio::time::timeout(2 * HEAL_LIMIT, ends).await.context("the clients do not end");
+    let judged = ended.and_then(|(ledger, findings)| {
+        let checked = findings.map(|findings| report.add(findings));
+        let (verdict, history) = ledger?;
+        eprintln!("{verdict}");
         let timing = |window: ChaosWindow| FaultTiming {
             kind: window.kind.name(),
             gap: verdict.acks.longest(window.time.start, window.time.end).duration(),
             healed_after: window.healed_after,
         };
-        report.add(windows.into_iter().map(timing).collect(), &verdict);
-        verdict.verify()?;
-        eprintln!("{verdict}\nevery copy: {}", cluster.ledgers_agree(&NODES).await?);
-        cluster.ensure_no_panics().await?;
+        report.add(finding::of_ledger(&verdict));
+        report.add_timings(windows.into_iter().map(timing).collect(), &verdict);
+        report.add_load(origin, verdict.ended, history.acknowledged());
+        checked
+    });
+    outcome.and(judged)?;
+    report.verify()
+}
+
+/// Compares the last measurement with the first. Connections that a cut has orphaned get time to expire.
+async fn check_footprint(cluster: &ComposeCluster, report: &mut ChaosReport) -> anyhow::Result<()> {
+    let (Some(start), Some(end)) = (report.rests.first(), report.rests.last()) else { return Ok(()) };
+    let (start, began) = (start.daemons.clone(), Instant::now());
+    let mut leaks = footprint::leaks(&start, &end.daemons);
+    while !leaks.is_empty() && began.elapsed() < HEAL_LIMIT {
+        tokio::time::sleep(5 * footprint::SETTLING).await;
+        let end = footprint::measure(cluster).await?;
+        leaks = footprint::leaks(&start, &end);
+        report.add_rest(end);
     }
-    Ok(())
+    report.add([(ChaosCheck::Footprint, CheckFinding::of("daemons", start.len(), leaks))]);
+    report.verify()
 }
 
 /// A fault's time on the ledger's clock; its gap is known when the ledger ends.

@@ -2,7 +2,7 @@
 
 use super::engine::{self, docker};
 use super::{ComposeCluster, ContainerState, HEAL_LIMIT, HTTP_PORT};
-use crate::admin::DatabaseView;
+use crate::admin::{AdminClient, DatabaseView, ReplicaRow};
 use crate::{DEMO_DATABASE, copies, wait};
 use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// A database of another logical server. Where it exists, it must be healthy and equal too.
+pub const SECOND_DATABASE: &str = "second.shop";
 /// Logins are not cheap, and polling must leave the processors to the nodes.
 const REST: Duration = Duration::from_millis(200);
 
@@ -57,9 +59,11 @@ impl ComposeCluster {
         members.sort();
         let expected: Vec<String> = nodes.iter().map(|name| format!("{name} alive member")).collect();
         ensure!(members == expected, "{members:?}");
-        let view = admin.database(DEMO_DATABASE).await?;
-        ensure!(view.is_healthy_with(3), "{view:?}");
-        Ok(view)
+        let views = databases(&admin).await?;
+        for view in &views {
+            ensure!(view.is_healthy_with(3), "{view:?}");
+        }
+        views.into_iter().next().context("no database")
     }
 
     /// Whether the daemon answers `/livez` on its published port within `limit`.
@@ -74,27 +78,50 @@ impl ComposeCluster {
         matches!(tokio::time::timeout(limit, ask).await, Ok(Ok(true)))
     }
 
-    /// Waits until all replicas hold the same ledger, asking each in its container. Writes must have stopped.
+    /// Waits until all replicas hold the same ledger, and the same rows in every other table. Returns a line for each
+    /// table. Writes must have stopped.
     pub async fn ledgers_agree(&self, nodes: &[&str]) -> anyhow::Result<String> {
         wait::until("three equal copies", HEAL_LIMIT, async || {
-            let view = self.whole(nodes).await?;
-            let mut digests = try_join_all(view.replicas.iter().map(async |replica| {
-                let container = self.container(&replica.node).await?;
-                let socket = replica.socket.to_string_lossy();
-                let psql =
-                    ["exec", &container.id, "psql", "-XAt", "-h", &socket, "-p", "5432", "-U", "quorate"];
-                docker(&[&psql[..], &["-c", copies::LEDGER_DIGEST, &replica.database]].concat()).await
-            }))
-            .await?;
-            digests.dedup();
-            Ok(if digests.len() == 1 { Ok(digests.remove(0)) } else { Err(digests) })
+            self.whole(nodes).await?;
+            let mut tables = Vec::new();
+            for view in databases(&self.admin(nodes.first().context("no nodes")?).await?).await? {
+                let mut digests = try_join_all(view.replicas.iter().map(|one| self.digest(one))).await?;
+                digests.dedup();
+                if digests.len() != 1 {
+                    return Ok(Err(digests));
+                }
+                tables.extend(digests);
+            }
+            Ok(Ok(tables.join("\n")))
         })
         .await
+    }
+
+    /// Asks the replica itself, in its container.
+    async fn digest(&self, replica: &ReplicaRow) -> anyhow::Result<String> {
+        let container = self.container(&replica.node).await?;
+        let socket = replica.socket.to_string_lossy();
+        let psql = ["exec", &container.id, "psql", "-XAt", "-h", &socket, "-p", "5432", "-U", "quorate"];
+        docker(&[&psql[..], &["-c", copies::TABLE_DIGESTS, &replica.database]].concat()).await
     }
 
     pub async fn ensure_no_panics(&self) -> anyhow::Result<()> {
         try_join_all(self.containers().await?.iter().map(ensure_no_panic)).await.map(drop)
     }
+}
+
+/// The demo's database, and then the second if it exists.
+async fn databases(admin: &AdminClient) -> anyhow::Result<Vec<DatabaseView>> {
+    let mut views = vec![admin.database(DEMO_DATABASE).await?];
+    if admin
+        .databases()
+        .await?
+        .iter()
+        .any(|row| format!("{}.{}", row.server, row.database) == SECOND_DATABASE)
+    {
+        views.push(admin.database(SECOND_DATABASE).await?);
+    }
+    Ok(views)
 }
 
 /// A failed assertion may end only one task of the daemon.

@@ -6,9 +6,11 @@ mod health;
 mod janitor;
 mod recreate;
 mod regions;
+pub mod unsafe_build;
 
 pub use cut::NetworkCut;
 pub use engine::ContainerState;
+pub use health::SECOND_DATABASE;
 pub use recreate::{EMPTY_VOLUME, REPLACE_NODE};
 pub use regions::ComposeRegions;
 
@@ -47,13 +49,17 @@ pub struct ComposeCluster {
 impl ComposeCluster {
     /// Builds the image from the daemon under test, and starts nothing.
     pub async fn build() -> anyhow::Result<ComposeCluster> {
+        ComposeCluster::build_of(&binaries::quorate()?).await
+    }
+
+    async fn build_of(daemon: &std::path::Path) -> anyhow::Result<ComposeCluster> {
         let project = format!("quorate-test-{:08x}", rand::random::<u32>());
         let image = format!("{project}:local");
         let janitor = Janitor::start(&project, &image)?;
         let mut cluster = ComposeCluster { project, image, port_prefix: 0, janitor };
         let mut build = cluster.script("make-image");
         eprintln!("building the image {}; the first time takes minutes", cluster.image);
-        engine::output(build.env("QUORATE_BIN", binaries::quorate()?), BUILD_LIMIT).await?;
+        engine::output(build.env("QUORATE_BIN", daemon), BUILD_LIMIT).await?;
         cluster.port_prefix = free_prefix()?;
         Ok(cluster)
     }

@@ -24,6 +24,11 @@ impl LedgerHistory {
         LedgerHistory(rows)
     }
 
+    /// From the request to the reply, for each row that was acknowledged.
+    pub fn acknowledged(&self) -> impl Iterator<Item = &RangeInclusive<Micros>> {
+        self.0.values().filter(|time| *time.end() != Micros::MAX)
+    }
+
     /// The copy must have what was acknowledged before the moment, and nothing that was sent after it or never committed.
     /// A moment is a range, because two clocks cannot be read at once.
     pub fn check_copy(&self, copy: &[LedgerRow], moment: &RangeInclusive<Micros>) -> anyhow::Result<()> {

@@ -5,7 +5,8 @@ mod entrypoint;
 
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
-use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
+use quorate_integration::chaos::report::ChaosReport;
+use quorate_integration::chaos::{self, ChaosControl, ChaosKind, ChaosOptions};
 use quorate_integration::containers::engine::{self, docker};
 use quorate_integration::containers::{
     ComposeCluster, ComposeRegions, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE,
@@ -161,18 +162,39 @@ fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
     eprintln!("QUORATE_SEED={seed}");
     with_containers(async |cluster| {
         let kinds = ChaosKind::all().to_vec();
-        let smoke = ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, plant_loss: false };
-        let mut report = FaultReport::default();
+        let smoke =
+            ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, soak: None, plant_loss: false };
+        let mut report = ChaosReport::default();
         chaos::run(cluster, &smoke, &mut report).await?;
-        eprintln!("{}\n{}", report.table(), report.totals());
+        eprintln!("{}\n{}", report.totals.table(), report.totals.totals());
 
         let kinds = vec![ChaosKind::PauseOther];
-        let planted = ChaosOptions { seed, count: 1, kinds, time: Duration::ZERO, plant_loss: true };
-        let outcome = chaos::run(cluster, &planted, &mut report).await;
+        let planted =
+            ChaosOptions { seed, count: 1, kinds, time: Duration::ZERO, soak: None, plant_loss: true };
+        let outcome = chaos::run(cluster, &planted, &mut ChaosReport::default()).await;
         let error = outcome.err().context("the planted loss was not noticed")?;
         ensure!(error.to_string().contains("acknowledged rows are lost"), "{error:#}");
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn chaos_catches_every_control() {
+    if let Some(obstacle) = engine::obstacle() {
+        eprintln!("left out: {obstacle}");
+        return;
+    }
+    let outcome = harness::block_on(async {
+        for control in ChaosControl::all() {
+            let outcome = control.run(size::seed()).await;
+            ensure!(outcome.is_caught, "{outcome:#?}");
+        }
+        Ok(())
+    });
+    if let Err(error) = outcome {
+        panic!("{error:#}");
+    }
 }
 
 #[test]

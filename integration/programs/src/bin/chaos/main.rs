@@ -1,14 +1,16 @@
-//! `chaos`: random faults against the containers of `docker/` under load, with the ledger. Ends with 1 when an
-//! acknowledged commit was lost, a read was stale, a fault did not happen, a daemon crashed or the cluster did not heal.
+//! `chaos`: random faults against the containers of `docker/` under load, then the controls, and a report. Ends with 1 when
+//! a check found a violation, a fault did not happen, a daemon crashed, the cluster did not heal or a control was not caught.
 
-use anyhow::{Context, bail};
+mod setup;
+
+use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
-use quorate_integration::containers::{ComposeCluster, ComposeRegions, engine};
-use quorate_integration::faults::FaultReport;
+use quorate_integration::chaos::report::{ChaosReport, ChaosVerdict};
+use quorate_integration::chaos::{self, ChaosControl, ChaosKind, ChaosOptions};
+use quorate_integration::containers::{ComposeCluster, ComposeRegions, engine, unsafe_build};
 use quorate_integration::regions::rounds;
-use quorate_integration::{document, harness};
-use std::path::PathBuf;
+use quorate_integration::{binaries, document, harness};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
@@ -36,8 +38,21 @@ struct Args {
     /// 2 takes the containers of regions.yml instead. Each of --count rounds, 4 by default, switches regions, kills nodes and
     /// loses a region.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
-    #[arg(conflicts_with_all = ["minutes", "kinds", "plant_loss", "document"])]
+    #[arg(conflicts_with_all = ["minutes", "kinds", "plant_loss", "document", "soak", "controls", "report"])]
     regions: u8,
+    /// Further faults at the end that no daemon dies of, so that leaks add up. By default a quarter as many as the others;
+    /// none with --kind.
+    #[arg(long)]
+    soak: Option<usize>,
+    /// Only these controls; by default all, and none with --kind. With --count 0, nothing else runs.
+    #[arg(long = "control")]
+    controls: Vec<ChaosControl>,
+    /// Runs no control.
+    #[arg(long, conflicts_with = "controls")]
+    no_controls: bool,
+    /// The directory for report.html and report.json; by default a new one in target/chaos.
+    #[arg(long)]
+    report: Option<PathBuf>,
     /// Deletes acknowledged rows, to show that a run can fail.
     #[arg(long)]
     plant_loss: bool,
@@ -46,18 +61,45 @@ struct Args {
     document: Option<PathBuf>,
 }
 
+impl Args {
+    fn options(&self) -> ChaosOptions {
+        ChaosOptions {
+            seed: self.seed.unwrap_or_else(rand::random),
+            kinds: if self.kinds.is_empty() { ChaosKind::all().to_vec() } else { self.kinds.clone() },
+            count: self.count.unwrap_or(if self.minutes.is_some() { 1 } else { 2 * ChaosKind::all().len() }),
+            time: Duration::from_secs(60 * u64::from(self.minutes.unwrap_or(0))),
+            soak: self.soak.or((!self.kinds.is_empty()).then_some(0)),
+            plant_loss: self.plant_loss,
+        }
+    }
+
+    fn controls(&self) -> &[ChaosControl] {
+        let is_default = self.controls.is_empty() && self.kinds.is_empty() && !self.no_controls;
+        if is_default { ChaosControl::all() } else { &self.controls }
+    }
+
+    /// The command that repeats the run. Once the number of its faults is known, that replaces the minutes.
+    fn command(&self, options: &ChaosOptions, faults: Option<usize>) -> String {
+        let mut words =
+            vec![format!("make chaos N={} SEED={}", faults.unwrap_or(options.count), options.seed)];
+        words.extend(self.minutes.filter(|_| faults.is_none()).map(|minutes| format!("MINUTES={minutes}")));
+        words.extend(setup::daemon_variable());
+        let mut flags = Vec::from_iter(self.kinds.iter().map(|kind| format!("--kind {}", kind.name())));
+        flags.extend(self.soak.map(|soak| format!("--soak {soak}")));
+        flags.extend(self.controls.iter().map(|control| format!("--control {}", control.name())));
+        flags.extend(self.no_controls.then(|| "--no-controls".to_owned()));
+        flags.extend(self.plant_loss.then(|| "--plant-loss".to_owned()));
+        words.extend((!flags.is_empty()).then(|| format!("ARGS='{}'", flags.join(" "))));
+        words.join(" ")
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
-    let rounds = (args.regions > 1).then(|| args.count.unwrap_or(4));
-    let options = ChaosOptions {
-        seed: args.seed.unwrap_or_else(rand::random),
-        kinds: if args.kinds.is_empty() { ChaosKind::all().to_vec() } else { args.kinds },
-        count: args.count.unwrap_or(if args.minutes.is_some() { 1 } else { 2 * ChaosKind::all().len() }),
-        time: Duration::from_secs(60 * u64::from(args.minutes.unwrap_or(0))),
-        plant_loss: args.plant_loss,
-    };
+    let options = args.options();
     println!("seed {}", options.seed);
-    let mut report = FaultReport::default();
+    let mut report = ChaosReport::default();
+    (report.seed, report.command) = (options.seed.to_string(), args.command(&options, None));
     let mut interrupted = false;
     let outcome = harness::block_on(async {
         let (mut interrupt, mut terminate) =
@@ -67,47 +109,108 @@ fn main() -> ExitCode {
             biased;
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
-            outcome = run(&options, rounds, args.document, &mut report) => return outcome,
+            outcome = run(&args, &options, &mut report) => return outcome,
         }
         interrupted = true;
         bail!("interrupted; the faults since the last ledger are not checked")
     });
-    if report.faults > 0 {
-        println!("{}\n{}", report.table(), report.totals());
+    report.command = args.command(&options, report.planned_faults);
+    report.error = outcome.as_ref().err().map(|error| format!("{error:#}"));
+    let (verdict, status) = match outcome {
+        Ok(()) => (ChaosVerdict::Passed, ExitCode::SUCCESS),
+        Err(_) if interrupted => (ChaosVerdict::Interrupted, INTERRUPTED.into()),
+        Err(_) => (ChaosVerdict::Failed, ExitCode::FAILURE),
+    };
+    report.verdict = verdict;
+    // Before any output, which fails if Ctrl-C has ended the reader of a pipe.
+    let saved = report.save();
+    if report.totals.faults > 0 {
+        println!("{}\n{}", report.totals.table(), report.totals.totals());
     }
-    println!("{}; seed {}", if outcome.is_ok() { "passed" } else { "failed" }, options.seed);
-    let Err(error) = outcome else { return ExitCode::SUCCESS };
-    eprintln!("error: {error:#}");
-    if interrupted { INTERRUPTED.into() } else { ExitCode::FAILURE }
+    println!("{}; seed {}", verdict.name(), options.seed);
+    if let Some(error) = &report.error {
+        eprintln!("error: {error}");
+    }
+    if let Err(error) = saved {
+        eprintln!("error: {error:#}");
+        return ExitCode::FAILURE;
+    }
+    if let Some(directory) = &report.directory {
+        println!("report: {}", directory.join("report.html").display());
+    }
+    status
 }
 
-async fn run(
-    options: &ChaosOptions,
-    region_rounds: Option<usize>,
-    record: Option<PathBuf>,
-    report: &mut FaultReport,
-) -> anyhow::Result<()> {
+async fn run(args: &Args, options: &ChaosOptions, report: &mut ChaosReport) -> anyhow::Result<()> {
     if let Some(obstacle) = engine::obstacle() {
         bail!("{obstacle}");
     }
+    if args.regions > 1 {
+        let cluster = ComposeCluster::build().await?;
+        let steps = async {
+            let rounds = (args.count.unwrap_or(4), options.seed);
+            rounds::run(&mut ComposeRegions::up(&cluster).await?, rounds, &mut report.totals).await?;
+            cluster.ensure_no_panics().await
+        };
+        let outcome = steps.await;
+        return cluster.finish(outcome).await;
+    }
+
+    // Whatever can be wrong from the start is found before hours of faults.
+    ensure!(
+        args.controls().is_empty() || unsafe_build::has_switch(&binaries::built_quorate()?)?,
+        "the controls need a debug build of the daemon beside this program; hint: --no-controls"
+    );
+    let directory = args.report.clone().map_or_else(setup::report_directory, Ok)?;
+    (report.setup, report.directory) = (setup::describe()?, Some(directory.clone()));
+    report.save()?;
+
+    let began = Instant::now();
+    if options.count > 0 || !options.time.is_zero() || options.soak > Some(0) {
+        run_faults(options, &directory, report).await?;
+    }
+    for control in args.controls() {
+        let outcome = control.run(options.seed).await;
+        println!(
+            "without the {}: {}",
+            control.name(),
+            if outcome.is_caught { "caught" } else { "not caught" }
+        );
+        report.controls.push(outcome);
+        report.save()?;
+    }
+    report.verify()?;
+    let Some(path) = &args.document else { return Ok(()) };
+    let tables = format!("{}\n\nSeed {}: {}.", report.totals.table(), options.seed, report.totals.totals());
+    document::write(path, &tables, report.setup.get("software").map_or("", String::as_str), began.elapsed())
+}
+
+/// After a failure, the nodes' logs are kept in `directory`.
+async fn run_faults(
+    options: &ChaosOptions,
+    directory: &Path,
+    report: &mut ChaosReport,
+) -> anyhow::Result<()> {
     let cluster = ComposeCluster::build().await?;
     let began = Instant::now();
     let steps = async {
-        if let Some(count) = region_rounds {
-            rounds::run(&mut ComposeRegions::up(&cluster).await?, (count, options.seed), report).await?;
-            return cluster.ensure_no_panics().await;
-        }
         cluster.up().await.context("starting the containers")?;
         eprintln!("the first login came after {:.1} s", began.elapsed().as_secs_f64());
-        chaos::run(&cluster, options, report).await?;
-        let Some(path) = record else { return Ok(()) };
         let docker = engine::docker(&["version", "--format", "Docker {{.Server.Version}}"]).await?;
         let postgres = cluster.app("n1").session().await?.value("SHOW server_version").await?;
-        let versions =
+        let software =
             format!("{docker}, with PostgreSQL {} in the containers", postgres.unwrap_or_default());
-        let tables = format!("{}\n\nSeed {}: {}.", report.table(), options.seed, report.totals());
-        document::write(&path, &tables, &versions, began.elapsed())
+        report.setup.insert("software", software);
+        chaos::run(&cluster, options, report).await
     };
     let outcome = steps.await;
+    if outcome.is_err() {
+        for container in cluster.containers().await.unwrap_or_default() {
+            let log = engine::log(&container.id, "all").await.unwrap_or_else(|error| format!("{error:#}"));
+            if let Err(error) = std::fs::write(directory.join(format!("{}.log", container.node)), log) {
+                eprintln!("the log of {} is not kept: {error}", container.node);
+            }
+        }
+    }
     cluster.finish(outcome).await
 }
