@@ -81,11 +81,10 @@ impl ChaosControl {
             fault.order.sort_by_key(|node| view.secondaries().all(|replica| replica.node != *node));
             (fault.coin, fault.hold) = (self == ChaosControl::Fence, HOLD);
             let plan = BatchPlan { seed, second: None, plant_loss: false };
-            let outcome = batch(cluster, [fault].into_iter(), &plan, report).await;
+            batch(cluster, [fault].into_iter(), &plan, report).await?;
             if is_caught(report) {
                 break;
             }
-            outcome?;
         }
         Ok(())
     }

@@ -130,6 +130,7 @@ async fn batch_and_rest(
     let mode = ["transaction", "session"][report.rests.len() % 2];
     set_pool(cluster, DEMO_DATABASE, mode, 4).await?;
     batch(cluster, faults, plan, report).await?;
+    report.verify()?;
 
     cluster.wait_whole(&NODES).await?;
     let copies = match cluster.ledgers_agree(&NODES).await {
@@ -150,7 +151,7 @@ async fn batch_and_rest(
     report.save()
 }
 
-/// Runs faults under new clients and tables, and judges what the clients saw, also if a fault has failed.
+/// Runs faults under new clients and tables, and adds the findings to `report`, also if a fault has failed.
 async fn batch(
     cluster: &ComposeCluster,
     faults: impl Iterator<Item = ChaosFault>,
@@ -197,8 +198,7 @@ async fn batch(
         report.add_load(origin, verdict.ended, history.acknowledged());
         checked
     });
-    outcome.and(judged)?;
-    report.verify()
+    outcome.and(judged)
 }
 
 /// Compares the last measurement with the first. Connections that a cut has orphaned get time to expire.

@@ -110,7 +110,7 @@ fn controls(controls: &[ControlOutcome]) -> Markup {
                     (examples(finding))
                 }
             }
-            @if let Some(error) = &control.error { pre { (error) } }
+            @if let Some(error) = &control.error { p { "It ended with an error:" } pre { (error) } }
         }
     }
 }
