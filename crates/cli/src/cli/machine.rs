@@ -14,7 +14,7 @@ use quorate_transport::files::{self, Secrecy};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -202,13 +202,15 @@ impl EmptyMachine {
         let config_file = std::path::absolute(config_file)?;
         check_unconfigured(&config_file)?;
         let directory = config_file.parent().context("--config names no file")?;
-        let created = make_directory(directory)?;
-        let lock = File::open(directory).map_err(|error| unwritable(directory, error))?;
-        let began = Instant::now();
-        while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        let (began, mut created) = (Instant::now(), Vec::new());
+        let lock = loop {
+            created.extend(make_directory(directory)?);
+            if let Some(lock) = try_lock(directory).map_err(|error| unwritable(directory, error))? {
+                break lock;
+            }
             ensure!(began.elapsed() < LOCK_LIMIT, "another init or join is running on this machine");
             tokio::time::sleep(LOCK_POLL).await;
-        }
+        };
         check_unconfigured(&config_file)?;
         check_writable(directory)?;
         let is_resumed = check_unfinished(&config_file, command)?;
@@ -318,6 +320,17 @@ impl Drop for EmptyMachine {
     }
 }
 
+/// `None` if another command holds the directory, or has just removed it because it was refused.
+fn try_lock(directory: &Path) -> io::Result<Option<File>> {
+    let file = match File::open(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let is_held = !matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    let inode = file.metadata()?.ino();
+    Ok((is_held && fs::metadata(directory).is_ok_and(|now| now.ino() == inode)).then_some(file))
+}
+
 /// Instances must be able to traverse it, whatever the umask. Returns what was created, innermost first.
 fn make_directory(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let missing: Vec<PathBuf> =
@@ -357,4 +370,25 @@ fn unwritable(path: &Path, error: io::Error) -> anyhow::Error {
 /// `15.18, 17.2`
 pub fn versions(postgres: &Postgres) -> String {
     postgres.versions().map(|version| version.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_command_that_waited_for_a_refused_one_gets_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let config = root.path().join("config/node.toml");
+        let refused = EmptyMachine::claim(&config, "join").await.unwrap();
+        let mut waiting = Box::pin(EmptyMachine::claim(&config, "join"));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        drop(refused);
+        let machine = waiting.await.unwrap();
+        assert!(
+            try_lock(&root.path().join("config")).unwrap().is_none() && root.path().join("config").exists()
+        );
+        drop(machine);
+        assert!(!root.path().join("config").exists());
+    }
 }
