@@ -32,7 +32,7 @@ impl ChaosCheck {
             ChaosCheck::Reads => "No read is stale",
             ChaosCheck::Lists => "Appends to lists show no anomaly that their isolation level forbids",
             ChaosCheck::Transfers => "Transfers keep the total of all accounts",
-            ChaosCheck::Tenants => "Tenants see only their own rows and settings",
+            ChaosCheck::Tenants => "Tenants see exactly their own rows, commits and settings",
             ChaosCheck::Copies => "All copies are equal",
             ChaosCheck::Footprint => "Memory and descriptors are as at the start",
         }
