@@ -127,7 +127,7 @@ restores: ## failovers, switchovers and moves under load, then N restores to ran
 	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
 		QUORATE_TEST_SIZE=full $(CARGO) test -p quorate-integration --test promises -- --nocapture --include-ignored backups::churn
 
-chaos: $(if $(RELEASE),build) ## a report: N random faults against the containers of docker/, and controls (N=22 or MINUTES=30, SEED=7; RELEASE=1: the faults hit the release build; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
+chaos: $(if $(RELEASE),build) ## a report: N random faults against the containers of docker/, and controls (N=52 or MINUTES=30, SEED=7; RELEASE=1: the faults hit the release build; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
 	@scripts/setup --build-only --containers
 	$(CARGO) build --workspace --bin chaos --bin quorate
 	$(if $(RELEASE),QUORATE_BIN=$(QUORATE)) $(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \

@@ -1,11 +1,15 @@
-//! A file system for each node, so that one can be filled alone. They are loop-mounted images, and flushes
-//! reach the underlying disk.
+//! A file system for each node, so that one can be filled or lose its power alone. They are loop-mounted images, and
+//! flushes reach the underlying disk.
 
+use crate::wait;
 use anyhow::{Context, bail, ensure};
+use rustix::ioctl::{self, Opcode, Setter, opcode};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// Enough for three replicas of a small database and the WAL of a busy one.
 const SIZE: u64 = 1 << 30;
@@ -13,6 +17,10 @@ const SIZE: u64 = 1 << 30;
 const FULL: u64 = 256 << 10;
 const FILLER: &str = "filler";
 const ATTEMPTS: usize = 20;
+/// `EXT4_IOC_SHUTDOWN`, and its flag that flushes neither data nor journal.
+const SHUT_DOWN: Opcode = opcode::read::<u32>(b'X', 125);
+const WITHOUT_FLUSH: u32 = 2;
+const UNMOUNT_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct LoopDisks(Vec<PathBuf>);
@@ -28,8 +36,7 @@ impl LoopDisks {
             std::fs::create_dir_all(place)?;
             let image = images.join(format!("disk-{i}"));
             File::create(&image)?.set_len(SIZE)?;
-            // No blocks are reserved for root, as on most data disks.
-            run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
+            make_file_system(&image)?;
             if let Err(error) = run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(place)) {
                 eprintln!("nothing can be mounted here: {error:#}");
                 return Ok(None);
@@ -49,10 +56,64 @@ impl Drop for LoopDisks {
     }
 }
 
-fn run(command: &mut Command) -> anyhow::Result<()> {
+/// An image with a file system, on a device that somebody else mounts and detaches.
+#[derive(Debug)]
+pub struct LoopDevice {
+    image: PathBuf,
+    /// As in `loop3`.
+    name: String,
+}
+
+impl LoopDevice {
+    pub fn attach(image: &Path, size: u64) -> anyhow::Result<LoopDevice> {
+        File::create_new(image)?.set_len(size)?;
+        make_file_system(image)?;
+        let path = run(Command::new("losetup").args(["--find", "--show"]).arg(image))?;
+        Ok(LoopDevice { image: image.canonicalize()?, name: path.trim_start_matches("/dev/").to_owned() })
+    }
+
+    pub fn path(&self) -> PathBuf {
+        Path::new("/dev").join(&self.name)
+    }
+
+    /// The device's name may have gone to another image.
+    fn ensure_attached(&self) -> anyhow::Result<()> {
+        let image = std::fs::read_to_string(format!("/sys/block/{}/loop/backing_file", self.name))?;
+        ensure!(Path::new(image.trim_end()) == self.image, "{self:?} now has {image}");
+        Ok(())
+    }
+
+    /// Makes the file system lose what it has not flushed, and fail until it is mounted again. `file` is any of its files.
+    pub fn cut_power(&self, file: File) -> anyhow::Result<()> {
+        self.ensure_attached()?;
+        ensure!(file.metadata()?.dev() == self.path().metadata()?.rdev(), "{file:?} is not on {self:?}");
+        // SAFETY: this request reads one u32.
+        unsafe { ioctl::ioctl(&file, Setter::<SHUT_DOWN, u32>::new(WITHOUT_FLUSH)) }
+            .context("shutting ext4 down")
+    }
+
+    /// Until then, another mount would only join the former one.
+    pub async fn wait_unmounted(&self) -> anyhow::Result<()> {
+        let mounted = Path::new("/sys/fs/ext4").join(&self.name);
+        wait::until_true(&format!("{self:?} is unmounted"), UNMOUNT_LIMIT, || !mounted.exists()).await
+    }
+
+    pub async fn erase(&self) -> anyhow::Result<()> {
+        self.wait_unmounted().await?;
+        self.ensure_attached()?;
+        make_file_system(&self.path())
+    }
+}
+
+fn make_file_system(disk: &Path) -> anyhow::Result<()> {
+    // No blocks are reserved for root, as on most data disks.
+    run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(disk)).map(drop)
+}
+
+fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 pub fn free(place: &Path) -> anyhow::Result<u64> {

@@ -36,6 +36,7 @@ pub mod patroni;
 pub mod pgbench;
 pub mod plain_postgres;
 pub mod ports;
+mod preloaded;
 pub mod process;
 pub mod proxies;
 pub mod regions;

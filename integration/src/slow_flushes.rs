@@ -1,11 +1,10 @@
 //! Makes every `fsync` and `fdatasync` of the daemons and of PostgreSQL slow, with a preloaded library.
 
-use crate::binaries;
-use anyhow::{Context, ensure};
+use crate::{binaries, preloaded};
+use anyhow::Context;
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 /// The length of the file `delay` is the delay in milliseconds, and that of `count` the number of slow flushes.
@@ -37,12 +36,7 @@ impl SlowFlushes {
         let directory = parent.join("slow-flushes");
         let (bin, library) = (directory.join("bin"), directory.join("slow.so"));
         std::fs::create_dir_all(&bin)?;
-        std::fs::write(directory.join("slow.c"), LIBRARY)?;
-        File::create(directory.join("count"))?.set_permissions(Permissions::from_mode(0o666))?;
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]).current_dir(&directory);
-        let status = compiler.arg(format!("-DHERE={directory:?}")).status().context("running cc")?;
-        ensure!(status.success(), "cc: {status}");
+        let flushes = SlowFlushes::compile(&directory, &directory)?;
         // The daemon gives PostgreSQL none of its environment.
         let postgres = std::fs::canonicalize(binaries::postgres("postgres")?)?;
         for program in std::fs::read_dir(postgres.parent().context("no directory")?)? {
@@ -54,7 +48,14 @@ impl SlowFlushes {
         let script = format!("#!/bin/sh\nLD_PRELOAD={library:?} exec {postgres:?} \"$@\"\n");
         std::fs::write(bin.join("postgres"), script)?;
         std::fs::set_permissions(bin.join("postgres"), Permissions::from_mode(0o755))?;
-        Ok(SlowFlushes { directory })
+        Ok(flushes)
+    }
+
+    /// Only makes `slow.so` in `directory`, which its processes see as `here`.
+    pub fn compile(directory: &Path, here: &Path) -> anyhow::Result<SlowFlushes> {
+        preloaded::compile("slow", LIBRARY, directory, here)?;
+        File::create(directory.join("count"))?.set_permissions(Permissions::from_mode(0o666))?;
+        Ok(SlowFlushes { directory: directory.to_owned() })
     }
 
     /// For a daemon.

@@ -241,8 +241,14 @@ async fn one(
     ledger.progress(COMMITS, HEAL_LIMIT).await.with_context(|| format!("commits after it {done}"))?;
 
     let (old, new) = (&before.row.epoch, &view.row.epoch);
-    let ends_term =
-        matches!(fault.kind, ChaosKind::KillPrimary | ChaosKind::KillAll | ChaosKind::RestartPrimary);
+    let ends_term = matches!(
+        fault.kind,
+        ChaosKind::KillPrimary
+            | ChaosKind::KillAll
+            | ChaosKind::RestartPrimary
+            | ChaosKind::PowerPrimary
+            | ChaosKind::PowerAll
+    );
     ensure!(!ends_term || old != new, "it {done}, and the epoch stayed {old}");
     let told = format!(
         "{done}; whole after {:.1} s; primary {} -> {}, epoch {old} -> {new}",

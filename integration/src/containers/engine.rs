@@ -9,6 +9,8 @@ use tokio::process::Command;
 
 /// Longer than the compose file's `stop_grace_period`.
 pub const COMMAND_LIMIT: Duration = Duration::from_secs(180);
+/// 128 + SIGKILL.
+const KILLED: &str = "137";
 
 /// Why containers cannot be tested on this machine, if so.
 pub fn obstacle() -> Option<&'static str> {
@@ -40,6 +42,18 @@ pub async fn output(command: &mut Command, limit: Duration) -> anyhow::Result<St
 
 pub async fn docker(arguments: &[&str]) -> anyhow::Result<String> {
     output(Command::new("docker").args(arguments), COMMAND_LIMIT).await
+}
+
+/// Runs one command, such as `pause`, for all these containers.
+pub async fn each(command: &str, containers: &[ContainerState]) -> anyhow::Result<String> {
+    docker(&Vec::from_iter([command].into_iter().chain(containers.iter().map(|of| of.id.as_str())))).await
+}
+
+pub async fn kill(containers: &[ContainerState]) -> anyhow::Result<()> {
+    each("kill", containers).await?;
+    let codes = each("wait", containers).await?;
+    ensure!(codes.lines().all(|code| code == KILLED), "the exit codes are {codes:?}");
+    Ok(())
 }
 
 /// A container's log, both streams together. `tail` is a number of lines, or `all`.

@@ -5,6 +5,7 @@
 
 use anyhow::{Context, ensure};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// The engine may still finish a request of a command that was interrupted, hence the further passes.
@@ -21,7 +22,12 @@ for pass in 1 2 3 4 5; do
     sleep 0.3
     left=$(docker ps --all --quiet --filter "$mine"; docker volume ls --quiet --filter "$mine"
         docker network ls --quiet --filter "$mine")
-    [ -z "$left" ] && exit 0
+    [ -z "$left" ] || continue
+    [ -O "$2" ] && [ ! -L "$2" ] || exit 0
+    for image in "$2"/*.image; do
+        losetup --noheadings --output NAME --associated "$image" | xargs --no-run-if-empty losetup --detach
+    done
+    exec rm -rf --one-file-system "$2"
 done
 exit 1
 "#;
@@ -29,16 +35,17 @@ exit 1
 pub(super) struct Janitor(Child);
 
 impl Janitor {
-    pub fn start(project: &str, image: &str) -> anyhow::Result<Janitor> {
+    /// `directory` need not exist. Its files `*.image` may be attached to loop devices.
+    pub fn start(project: &str, image: &str, directory: &Path) -> anyhow::Result<Janitor> {
         let mut shell = Command::new("sh");
-        shell.args(["-c", SCRIPT, project, image]).process_group(0);
+        shell.args(["-c", SCRIPT, project, image]).arg(directory).process_group(0);
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         Ok(Janitor(shell.spawn().context("starting sh")?))
     }
 
     pub fn clean(&mut self) -> anyhow::Result<()> {
         // Waiting closes the pipe.
-        ensure!(self.0.wait()?.success(), "containers, volumes or a network could not be removed");
+        ensure!(self.0.wait()?.success(), "containers, volumes, files or a network could not be removed");
         Ok(())
     }
 }

@@ -1,24 +1,35 @@
 //! The cluster of `docker/docker-compose.yml`, under a project name, an image name and ports of its own.
 
+mod clock;
 mod cut;
+mod delay;
 pub mod engine;
 mod health;
 mod janitor;
+mod namespace;
+mod packet_queue;
+mod power;
 mod recreate;
 mod regions;
+pub mod rig;
 pub mod unsafe_build;
 
-pub use cut::NetworkCut;
+pub use clock::WallClock;
+pub use cut::{NetworkCut, PacketLoss};
+pub use delay::NetworkDelay;
 pub use engine::ContainerState;
 pub use health::SECOND_DATABASE;
+pub use power::PowerCut;
 pub use recreate::{EMPTY_VOLUME, REPLACE_NODE};
 pub use regions::ComposeRegions;
 
-use crate::{AdminClient, Endpoint, binaries, ports};
-use anyhow::{Context, ensure};
+use crate::{AdminClient, Endpoint, binaries, ports, scratch};
+use anyhow::{Context, anyhow, ensure};
 use engine::{COMMAND_LIMIT, docker};
 use janitor::Janitor;
 use rand::seq::SliceRandom;
+use rig::ChaosRig;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -43,6 +54,8 @@ pub struct ComposeCluster {
     image: String,
     /// The thousands of the published ports.
     port_prefix: u16,
+    /// Or why there is none.
+    rig: anyhow::Result<ChaosRig>,
     janitor: Janitor,
 }
 
@@ -55,13 +68,29 @@ impl ComposeCluster {
     async fn build_of(daemon: &std::path::Path) -> anyhow::Result<ComposeCluster> {
         let project = format!("quorate-test-{:08x}", rand::random::<u32>());
         let image = format!("{project}:local");
-        let janitor = Janitor::start(&project, &image)?;
-        let mut cluster = ComposeCluster { project, image, port_prefix: 0, janitor };
+        let janitor = Janitor::start(&project, &image, &rig_directory(&project))?;
+        let rig = Err(anyhow!("the cluster was not built for chaos"));
+        let mut cluster = ComposeCluster { project, image, port_prefix: 0, rig, janitor };
         let mut build = cluster.script("make-image");
         eprintln!("building the image {}; the first time takes minutes", cluster.image);
         engine::output(build.env("QUORATE_BIN", daemon), BUILD_LIMIT).await?;
         cluster.port_prefix = free_prefix()?;
         Ok(cluster)
+    }
+
+    /// Like [`ComposeCluster::build`], with `docker/chaos.yml` if this machine allows. If not, the faults that need it fail.
+    pub async fn build_for_chaos() -> anyhow::Result<ComposeCluster> {
+        let mut cluster = ComposeCluster::build().await?;
+        cluster.rig = ChaosRig::prepare(&rig_directory(&cluster.project));
+        if let Err(error) = cluster.rig() {
+            eprintln!("warning: {error:#}");
+        }
+        Ok(cluster)
+    }
+
+    pub fn rig(&self) -> anyhow::Result<&ChaosRig> {
+        let lacking = "faults of power, disks and clocks, restores and upgrades need docker/chaos.yml";
+        self.rig.as_ref().map_err(|why| anyhow!("{lacking}, which is not in use: {why:#}"))
     }
 
     /// Does what `make up` does after the build, and returns what it prints.
@@ -92,6 +121,7 @@ impl ComposeCluster {
             .env("COMPOSE_PROJECT_NAME", &self.project)
             .env("QUORATE_IMAGE", &self.image)
             .env("QUORATE_PORT_PREFIX", self.port_prefix.to_string())
+            .envs(self.rig.iter().flat_map(ChaosRig::environment))
             .env_remove("QUORATE_PASSWORD")
             .env_remove("QUORATE_ADMIN_PASSWORD");
         command
@@ -99,6 +129,16 @@ impl ComposeCluster {
 
     pub async fn compose(&self, arguments: &[&str]) -> anyhow::Result<String> {
         engine::output(self.script("compose").args(arguments), COMMAND_LIMIT).await
+    }
+
+    /// A program of the image, in a container that reaches the nodes and outlives their faults.
+    pub fn run_beside(&self, program: &[&str]) -> Command {
+        let (mut command, network) = (Command::new("docker"), format!("{}_default", self.project));
+        command.args(["run", "--rm", "--init", "--label", &self.label(), "--network", &network]);
+        // As in the compose file, the name of a stopped node fails at once.
+        command.args(["--dns", "127.0.0.1", "--dns-search", ".", "--dns-option", "ndots:1"]);
+        command.arg(&self.image).args(program);
+        command
     }
 
     /// Runs a `docker` command of the manual, which is written for the node n3 of the project `quorate`.
@@ -113,10 +153,9 @@ impl ComposeCluster {
 
     /// The nodes' containers in any state, by name.
     pub async fn containers(&self) -> anyhow::Result<Vec<ContainerState>> {
-        let listed =
-            docker(&["ps", "--all", "--quiet", "--filter", &format!("label={}", self.label())]).await?;
+        let (mine, of_a_service) = (format!("label={}", self.label()), "label=com.docker.compose.service");
+        let listed = docker(&["ps", "--all", "--quiet", "--filter", &mine, "--filter", of_a_service]).await?;
         let mut containers = engine::inspect(&listed.lines().collect::<Vec<_>>()).await?;
-        containers.retain(|container| !container.node.is_empty());
         containers.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(containers)
     }
@@ -154,9 +193,17 @@ impl ComposeCluster {
         Endpoint::new(self.port(CLIENT_PORT, node), "demo", "demo", "app")
     }
 
-    pub async fn admin(&self, node: &str) -> anyhow::Result<AdminClient> {
-        Ok(AdminClient { session: AdminClient::endpoint(self.port(ADMIN_PORT, node)).session().await? })
+    pub fn admin_port(&self, node: &str) -> u16 {
+        self.port(ADMIN_PORT, node)
     }
+
+    pub async fn admin(&self, node: &str) -> anyhow::Result<AdminClient> {
+        Ok(AdminClient { session: AdminClient::endpoint(self.admin_port(node)).session().await? })
+    }
+}
+
+fn rig_directory(project: &str) -> PathBuf {
+    Path::new(scratch::ON_DISK).join(project)
 }
 
 /// Below the ports that the kernel takes for outgoing connections.

@@ -64,9 +64,14 @@ impl ComposeCluster {
     /// Gives a node an empty volume, and returns when its container says that it may not join.
     pub async fn empty_volume(&self, node: &str) -> anyhow::Result<()> {
         ensure_no_panic(&self.container(node).await?).await?;
-        for line in EMPTY_VOLUME {
-            self.as_in_manual(line, node).await?;
+        let [remove_container, remove_volume, start] = EMPTY_VOLUME;
+        self.as_in_manual(remove_container, node).await?;
+        self.as_in_manual(remove_volume, node).await?;
+        if let Ok(rig) = self.rig() {
+            // The engine forgets a volume on a device, but leaves its contents.
+            rig.node(node)?.disk.erase().await?;
         }
+        self.as_in_manual(start, node).await?;
         let container = self.container(node).await?;
         wait::until(&format!("the refusal of the empty {node}"), HEAL_LIMIT, async || {
             let log = engine::log(&container.id, "20").await?;

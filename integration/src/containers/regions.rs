@@ -1,15 +1,13 @@
 //! The two regions of `docker/regions.yml`.
 
-use super::engine::docker;
-use super::{ADMIN_PORT, CLIENT_PORT, ComposeCluster, ContainerState, HEAL_LIMIT, NetworkCut};
+use super::engine;
+use super::{ADMIN_PORT, CLIENT_PORT, ComposeCluster, ContainerState, HEAL_LIMIT, NetworkCut, PacketLoss};
 use crate::regions::{RegionPair, RegionSide};
 use crate::{AdminClient, wait};
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
 /// Of each region.
 const NODES: u16 = 3;
-/// 128 + SIGKILL.
-const KILLED: &str = "137";
 
 pub struct ComposeRegions<'a> {
     project: &'a ComposeCluster,
@@ -41,18 +39,6 @@ impl<'a> ComposeRegions<'a> {
     async fn named(&self, prefix: &str) -> anyhow::Result<Vec<ContainerState>> {
         Ok(self.project.containers().await?.into_iter().filter(|of| of.node.starts_with(prefix)).collect())
     }
-
-    async fn each(&self, command: &str, prefix: &str) -> anyhow::Result<String> {
-        let containers = self.named(prefix).await?;
-        docker(&Vec::from_iter([command].into_iter().chain(containers.iter().map(|of| of.id.as_str())))).await
-    }
-
-    async fn kill(&self, prefix: &str) -> anyhow::Result<()> {
-        self.each("kill", prefix).await?;
-        let codes = self.each("wait", prefix).await?;
-        ensure!(codes.lines().all(|code| code == KILLED), "the exit codes are {codes:?}");
-        Ok(())
-    }
 }
 
 impl RegionPair for ComposeRegions<'_> {
@@ -70,19 +56,17 @@ impl RegionPair for ComposeRegions<'_> {
     }
 
     async fn lose(&mut self, side: RegionSide) -> anyhow::Result<()> {
-        self.kill(side.name()).await?;
-        // Its rules have ended with its containers.
-        self.cut.iter_mut().for_each(|cut| cut.forget(side.name()));
-        Ok(())
+        engine::kill(&self.named(side.name()).await?).await
     }
 
     async fn bring_back(&mut self, side: RegionSide) -> anyhow::Result<()> {
-        self.each("start", side.name()).await.map(drop)
+        engine::each("start", &self.named(side.name()).await?).await.map(drop)
     }
 
     async fn restart(&mut self, _: RegionSide, node: &str) -> anyhow::Result<()> {
-        self.kill(node).await?;
-        self.each("start", node).await.map(drop)
+        let containers = self.named(node).await?;
+        engine::kill(&containers).await?;
+        engine::each("start", &containers).await.map(drop)
     }
 
     async fn set_cut(&mut self, is_cut: bool) -> anyhow::Result<()> {
@@ -92,7 +76,7 @@ impl RegionPair for ComposeRegions<'_> {
         if is_cut {
             let (east, west) = (self.named("east").await?, self.named("west").await?);
             let names = Vec::from_iter(east.iter().map(|of| of.node.as_str()));
-            self.cut = Some(NetworkCut::make([&east[..], &west].concat(), &names).await?);
+            self.cut = Some(NetworkCut::make([&east[..], &west].concat(), &names, PacketLoss::TOTAL).await?);
         }
         Ok(())
     }

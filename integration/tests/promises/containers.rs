@@ -27,13 +27,16 @@ const REMOVE_NODE: [&str; 3] = [
     "docker volume rm quorate_n6",
 ];
 
-fn with_containers(body: impl AsyncFnOnce(&ComposeCluster) -> anyhow::Result<()>) {
+fn with_containers(
+    build: impl Future<Output = anyhow::Result<ComposeCluster>>,
+    body: impl AsyncFnOnce(&ComposeCluster) -> anyhow::Result<()>,
+) {
     if let Some(obstacle) = engine::obstacle() {
         eprintln!("left out: {obstacle}");
         return;
     }
     let outcome = harness::block_on(async {
-        let cluster = ComposeCluster::build().await?;
+        let cluster = build.await?;
         let steps = async {
             let printed = step("up to the first login", cluster.up()).await?;
             ensure!(printed.contains(&cluster.app("n1").url()), "no connection string in: {printed}");
@@ -65,7 +68,7 @@ fn the_manual_has_the_commands_that_are_tested() {
 #[test]
 #[ignore = "make test-all"]
 fn containers_keep_their_identity_and_data() {
-    with_containers(async |cluster| {
+    with_containers(ComposeCluster::build(), async |cluster| {
         cluster.wait_whole(&NODES).await?;
         let domains: Vec<String> =
             cluster.admin("n1").await?.nodes().await?.into_iter().map(|n| n.fault_domain).collect();
@@ -160,7 +163,7 @@ async fn an_emptied_founder_waits(cluster: &ComposeCluster) -> anyhow::Result<()
 fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
     let seed = size::seed();
     eprintln!("QUORATE_SEED={seed}");
-    with_containers(async |cluster| {
+    with_containers(ComposeCluster::build_for_chaos(), async |cluster| {
         let kinds = ChaosKind::all().to_vec();
         let smoke =
             ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, soak: None, plant_loss: false };

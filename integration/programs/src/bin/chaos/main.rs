@@ -23,7 +23,7 @@ const INTERRUPTED: u8 = 130;
     about = "Random faults against five containers, under a workload that checks its commits and reads"
 )]
 struct Args {
-    /// Number of faults; by default 22, which is each kind twice. With --minutes, the least number.
+    /// Number of faults; by default each kind twice. With --minutes, the least number.
     #[arg(long)]
     count: Option<usize>,
     /// Injects faults for this long.
@@ -191,7 +191,7 @@ async fn run_faults(
     directory: &Path,
     report: &mut ChaosReport,
 ) -> anyhow::Result<()> {
-    let cluster = ComposeCluster::build().await?;
+    let cluster = ComposeCluster::build_for_chaos().await?;
     let began = Instant::now();
     let steps = async {
         cluster.up().await.context("starting the containers")?;
