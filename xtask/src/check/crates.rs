@@ -70,7 +70,7 @@ const CONFINED: &[(&str, &str)] = &[
     ("age", "archive"),
     ("pgwire", "admin quorate"),
     ("axum", "console node"),
-    ("maud", "console integration"),
+    ("maud", "console integration programs"),
     ("clap", "quorate integration programs checker sim fleet-sim"),
     ("stateright", "checker"),
     ("anyhow", "config control admin node quorate integration programs sim fleet-sim xtask"),

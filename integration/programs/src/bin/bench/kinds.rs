@@ -1,4 +1,4 @@
-//! The kinds of work that applications send, as pgbench scripts.
+//! The kinds of work that applications send, as pgbench scripts, and the ways in which it is sent.
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -107,4 +107,25 @@ impl WorkKind {
         };
         (protocol, clients, format!("\\set id random(1, {})\n{statements}\n", SCALE * 100_000))
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum PoolingMode {
+    Session,
+    Transaction,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum EntryNode {
+    /// The primary's node.
+    Primary,
+    /// Another node.
+    Other,
+}
+
+/// The name on the command line.
+pub fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }

@@ -2,14 +2,13 @@
 //! with HAProxy before PgBouncer.
 
 use crate::Contender;
-use crate::kinds::{self, WorkKind};
+use crate::kinds::{self, EntryNode, PoolingMode, WorkKind, name_of};
 use crate::work_report::{WorkReport, WorkRun, WorkSamples};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::patroni::{POOLED_DATABASE, Patroni};
 use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, pgbench, process};
-use serde::Serialize;
 use std::time::{Duration, Instant};
 
 const PEER: &str = "Patroni";
@@ -40,27 +39,6 @@ pub struct WorkOptions {
     /// Clients and replication use TLS on every side. Without it, only Quorate's nodes do among themselves.
     #[arg(long)]
     pub tls: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum PoolingMode {
-    Session,
-    Transaction,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum EntryNode {
-    /// The primary's node.
-    Primary,
-    /// Another node.
-    Other,
-}
-
-/// The name on the command line.
-pub fn name_of(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// The chosen values, or else all.

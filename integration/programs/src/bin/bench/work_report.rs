@@ -1,9 +1,8 @@
 //! Throughput and processor time as ratios to the peer's.
 
 use crate::chart::{Axis, BarChart};
-use crate::kinds::WorkKind;
+use crate::kinds::{EntryNode, PoolingMode, WorkKind, name_of};
 use crate::table::{distinct, table};
-use crate::work::{EntryNode, PoolingMode, name_of};
 use comfy_table::Table;
 use serde::Serialize;
 use std::fmt;
