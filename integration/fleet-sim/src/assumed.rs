@@ -1,4 +1,4 @@
-//! The durations of all that is modelled. Those called measured are medians of a lost node in benchmarks/failover.md.
+//! The durations of all that is modelled. Those called measured are one machine's medians of a lost node in `make bench`.
 
 use std::time::Duration;
 
