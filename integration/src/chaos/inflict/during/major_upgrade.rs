@@ -28,7 +28,7 @@ impl Strike<'_> {
         ChaosRig::later_major()?;
         // The first login creates it, which on a busy machine takes longer than the command waits.
         wait::until("the server's own database", HEAL_LIMIT, async || {
-            Ok(self.port_of("postgres").session().await)
+            Ok(self.port_of("demo.postgres").session().await)
         })
         .await?;
         let ledger = self.scratch(DATABASE).await?;
