@@ -42,6 +42,7 @@ fn packages_leave_the_daemon_and_its_data_to_the_operator() {
         let machine = site.machine("n1")?;
         machine.put_package(&packages::build("deb", 1, &site.scratch()).await?).await?;
         install(machine).await?;
+        demo(machine).await?;
         start(machine).await?;
 
         let pid = machine.unit("MainPID").await?;
@@ -95,6 +96,18 @@ async fn install(machine: &TestMachine) -> anyhow::Result<()> {
     let early = machine.attempt("sudo systemctl start quorate").await?;
     let unit = (machine.unit("ActiveState").await?, machine.unit("ExecMainStatus").await?);
     ensure!(early.code == Some(1) && unit == ("failed".into(), "78".into()), "a start before init: {unit:?}");
+    Ok(())
+}
+
+/// As an ordinary user, on a machine that has no clone.
+async fn demo(machine: &TestMachine) -> anyhow::Result<()> {
+    const SCRIPT: &str = "
+        quorate demo --dir demo > demo.out 2>&1 &
+        until grep -qx ready demo.out; do kill -0 $! || { cat demo.out; exit 1; }; sleep 0.2; done
+        psql postgresql://demo:demo@127.0.0.1:6432/app -Atqc 'CREATE TABLE t AS SELECT 42' -c 'TABLE t'
+        kill $!; wait $!; rm -r demo";
+    let printed = machine.run(SCRIPT).await?;
+    ensure!(printed == "42", "{printed}");
     Ok(())
 }
 
