@@ -65,6 +65,7 @@ fn a_server_moves_into_one_node_and_out_again() {
     with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
         says(&quorate(cluster, "status").await?, &["one copy"])?;
         moves_in_and_out(cluster, None, None).await?;
+        an_outdated_pg_dump_is_refused(cluster).await?;
 
         let (app, admin) = (cluster.nodes()[0].app().with_database(DEMO_DATABASE), cluster.admin().await?);
         app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS n").await?;
@@ -72,6 +73,24 @@ fn a_server_moves_into_one_node_and_out_again() {
         ensure!(psql(&app.url(), "INSERT INTO kept VALUES (8); SELECT sum(n) FROM kept").await? == "15");
         Ok(())
     });
+}
+
+/// The source gets the column option of later minor releases, which only their pg_dump leaves out.
+async fn an_outdated_pg_dump_is_refused(cluster: &Cluster) -> anyhow::Result<()> {
+    let source = plain(None).await?;
+    let url = socket_url(&source, "postgres", "postgres");
+    let versioned = "CREATE TABLE t (n int); UPDATE pg_attribute SET attoptions = '{pg_attver=1}' \
+        WHERE attrelid = 't'::regclass AND attnum = 1 AND attoptions IS NULL";
+    psql(&url, versioned).await?;
+    let pg_dump = binaries::postgres("pg_dump")?;
+    let dump = std::process::Command::new(&pg_dump).args(["--schema-only", &url]).output()?;
+    let is_outdated = String::from_utf8(dump.stdout)?.contains("pg_attver");
+    let programs = pg_dump.parent().context("a directory")?.display();
+    let checked =
+        quorate(cluster, &format!("import --pg-bin {programs} {url} --server new --check --offline")).await?;
+    ensure!(checked.success != is_outdated, "{checked:?}");
+    ensure!(checked.err.contains("update PostgreSQL's client programs") == is_outdated, "{checked:?}");
+    Ok(())
 }
 
 #[test]

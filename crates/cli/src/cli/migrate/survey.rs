@@ -10,6 +10,8 @@ use serde::Deserialize;
 use std::path::Path;
 use tokio::process::Command;
 
+const SCHEMA_FILE: &str = "schema";
+
 /// Databases that a provider, or PostgreSQL, has for itself.
 const NOT_THE_USERS: [&str; 6] =
     ["template1", "rdsadmin", "cloudsqladmin", "azure_maintenance", "azure_sys", "_dodb"];
@@ -166,6 +168,7 @@ pub async fn databases(
         database.objects = programs.row(&login, &query).await.with_context(|| place.clone())?;
         if database.objects.unreadable.is_empty() {
             database.schema = schema(programs, &login, directory).await.context(place)?;
+            refuse_outdated_dump(programs, &directory.join(SCHEMA_FILE)).await?;
         }
     }
     Ok(())
@@ -184,10 +187,29 @@ pub async fn schema(
     login: &ProgramLogin,
     directory: &Path,
 ) -> anyhow::Result<DumpContents> {
-    let (file, mut command) = (directory.join("schema"), dump_command(programs, login));
+    let (file, mut command) = (directory.join(SCHEMA_FILE), dump_command(programs, login));
     command.args(["--schema-only", "--format=custom", "--file"]).arg(&file);
     run(command, "", |_| {}).await?;
     contents(programs, &file).await
+}
+
+/// Servers from 15.20 and 17.12 on keep a column's version among its options. An earlier pg_dump copies that, and the
+/// restore would fail after the copy was begun.
+async fn refuse_outdated_dump(programs: &ClientPrograms, dump: &Path) -> anyhow::Result<()> {
+    let (mut command, mut is_outdated) = (programs.command("pg_restore"), false);
+    command.arg("--file=-").arg(dump);
+    let read = |event: ProgramEvent<'_>| {
+        if let ProgramEvent::Output(line) = event {
+            is_outdated |= line.starts_with("ALTER ") && line.contains("pg_attver=");
+        }
+    };
+    run(command, "", read).await?;
+    anyhow::ensure!(
+        !is_outdated,
+        "pg_dump is older than the source's minor release, and would copy its internal column option pg_attver; \
+         hint: update PostgreSQL's client programs, or name the source's own with --pg-bin"
+    );
+    Ok(())
 }
 
 pub async fn contents(programs: &ClientPrograms, dump: &Path) -> anyhow::Result<DumpContents> {
