@@ -24,6 +24,13 @@ pub const PACK_UNIT_BYTES: usize = 8192;
 
 pub type BlockHash = [u8; 32];
 
+/// SHA-256. The crate `sha2` takes three times as long on processors without instructions for it.
+pub fn block_hash(block: &[u8]) -> BlockHash {
+    let mut hash = BlockHash::default();
+    hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, block).as_ref());
+    hash
+}
+
 /// A large database has larger blocks, so that its manifest stays small.
 pub(super) fn block_bytes(database_bytes: u64) -> usize {
     database_bytes.div_ceil(MAX_BLOCKS).next_power_of_two().clamp(BLOCK_BYTES as u64, LARGEST_BLOCK_BYTES)

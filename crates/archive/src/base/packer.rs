@@ -1,8 +1,7 @@
 //! Sorts the blocks of a backup into those that the store has and those that go into new packs. Blocks while the store is behind.
 
-use super::manifest::{BLOCK_BYTES, BaseManifest, BlockHash, BlockUse, PACK_UNIT_BYTES, PackUse};
+use super::manifest::{BLOCK_BYTES, BaseManifest, BlockHash, BlockUse, PACK_UNIT_BYTES, PackUse, block_hash};
 use crate::error::{ArchiveError, ArchiveResult};
-use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::mpsc;
 use uuid::Uuid;
@@ -63,7 +62,7 @@ impl Packer {
         let Some(file) = self.manifest.files.len().checked_sub(1).filter(|_| !bytes.is_empty()) else {
             return Ok(());
         };
-        let hash: BlockHash = Sha256::digest(bytes).into();
+        let hash = block_hash(bytes);
         let (pack, at) = *self.known.entry(hash).or_insert_with(|| {
             let at = self.open.bytes.len();
             self.open.bytes.extend_from_slice(bytes);

@@ -1,6 +1,6 @@
 //! Writes the files of a base backup, and checks each block against its hash.
 
-use crate::base::manifest::{BaseManifest, BlockHash};
+use crate::base::manifest::{BaseManifest, BlockUse, block_hash};
 use crate::branch::Branch;
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::names::ObjectName;
@@ -8,7 +8,6 @@ use crate::timelines::Timelines;
 use futures::StreamExt;
 use quorate_model::Timeline;
 use quorate_pg_files::wal;
-use sha2::{Digest, Sha256};
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -19,6 +18,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 const PACKS_AT_ONCE: usize = 4;
+/// Larger writes are flushed while other packs are unpacked. One flush at the end would stall the disk, and every commit on it.
+const FLUSH_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreProgress {
@@ -116,11 +117,18 @@ fn write_blocks(
         let file = File::options().write(true).open(&path).map_err(ArchiveError::file(&path))?;
         for block in of_file {
             let bytes = pack.get(block.at as usize..).and_then(|rest| rest.get(..block.length as usize));
-            let bytes = bytes.filter(|bytes| BlockHash::from(Sha256::digest(bytes)) == block.hash);
+            let bytes = bytes.filter(|bytes| block_hash(bytes) == block.hash);
             let bytes = bytes
                 .ok_or_else(|| ArchiveError::damaged(object, "a block is not the one that was stored"))?;
             file.write_all_at(bytes, block.offset).map_err(ArchiveError::file(&path))?;
         }
+        if bytes_of(of_file) >= FLUSH_BYTES {
+            file.sync_data().map_err(ArchiveError::file(&path))?;
+        }
     }
-    Ok(blocks.iter().map(|block| u64::from(block.length)).sum())
+    Ok(bytes_of(blocks))
+}
+
+fn bytes_of(blocks: &[BlockUse]) -> u64 {
+    blocks.iter().map(|block| u64::from(block.length)).sum()
 }

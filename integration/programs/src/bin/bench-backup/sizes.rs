@@ -105,8 +105,9 @@ pub async fn of_quorate(cluster: &Cluster, megabytes: u64) -> anyhow::Result<Mea
     };
     let first_bytes = bases();
     rustix::fs::sync();
-    let restore_s =
-        admin.rows("VERIFY BACKUP demo.big").await?[0].number("restore_s")?.context("its time")?;
+    let restore_s = admin.rows_within("VERIFY BACKUP demo.big", LONG).await?[0]
+        .number("restore_s")?
+        .context("its time")?;
     let writable_s = timed(async {
         admin.run_operation("RESTORE DATABASE demo.big TO demo.copy", LONG).await?;
         port.with_database("copy").session().await?.run("INSERT INTO big VALUES (0, '')").await
@@ -114,7 +115,7 @@ pub async fn of_quorate(cluster: &Cluster, megabytes: u64) -> anyhow::Result<Mea
     let writable_s = writable_s.await?;
     port.session().await?.run(CHANGE).await?;
     settle().await?;
-    admin.rows("BACKUP DATABASE demo.big").await?;
+    admin.rows_within("BACKUP DATABASE demo.big", LONG).await?;
     Ok(Measured { bytes, backup_s, restore_s, writable_s, first_bytes, second_bytes: bases() - first_bytes })
 }
 
