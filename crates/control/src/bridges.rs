@@ -62,6 +62,10 @@ pub struct GateBridge {
 
 #[async_trait::async_trait]
 impl GateControl for GateBridge {
+    fn prepare(&self, database: DatabaseId, epoch: Epoch, socket_dir: &Path, name: &str) {
+        self.gates.gate(database).read_catalog_ahead(epoch, socket_dir.to_owned(), name.to_owned());
+    }
+
     fn open(&self, database: DatabaseId, epoch: Epoch, socket_dir: &Path) {
         self.gates.gate(database).open(epoch, socket_dir.to_owned());
     }

@@ -35,7 +35,7 @@ pub fn peek(bytes: &[u8]) -> Result<Option<Header>, BadLength> {
 
 /// The zero-terminated string at the start of `bytes`, and what follows it.
 pub fn c_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let end = bytes.iter().position(|b| *b == 0)?;
+    let end = std::ffi::CStr::from_bytes_until_nul(bytes).ok()?.count_bytes();
     Some((&bytes[..end], &bytes[end + 1..]))
 }
 

@@ -1,11 +1,14 @@
 //! Keeps a gate's [`KnownCatalog`] current: reads it when the gate opens and after DDL.
 
-use super::{Gate, OpenGate, definitions};
+use super::definitions::{self, ReadResult};
+use super::{Gate, OpenGate};
 use crate::KnownCatalog;
 use crate::pipe::simulated::run_blocking;
+use quorate_model::Epoch;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between checks for DDL that no session reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -19,13 +22,29 @@ const MIN_REST: Duration = Duration::from_millis(20);
 /// Pause after a failed read.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
+/// A read that began between a promotion and the opening of the gate.
+pub(super) struct EarlyRead {
+    term: Epoch,
+    /// [`KnownCatalog::begin_reading`] at its start.
+    since: u64,
+    task: AbortOnDropHandle<ReadResult>,
+}
+
 impl Gate {
+    /// Reads a new primary's catalog while its barrier passes, so that sessions do not wait for that afterwards.
+    pub fn read_catalog_ahead(&self, term: Epoch, socket: PathBuf, name: String) {
+        let Some(since) = self.catalog.begin_reading() else { return };
+        let task = tokio::spawn(async move { definitions::read_if_changed(&socket, &name, None).await });
+        *self.early_read.lock() = Some(EarlyRead { term, since, task: AbortOnDropHandle::new(task) });
+    }
+
     /// Keeps the catalog of database `name` current until this generation ends.
     pub(super) fn follow_catalog(self: &Arc<Self>, name: &str, passing: &OpenGate) {
         name.clone_into(&mut self.name.lock());
         if self.catalog.begin_generation(passing.generation) {
-            let socket = passing.socket.clone();
-            tokio::spawn(follow(Arc::clone(self), passing.generation, socket));
+            // Between two terms, another primary may have run DDL.
+            let early = self.early_read.lock().take().filter(|early| early.term == passing.epoch.term());
+            tokio::spawn(follow(Arc::clone(self), passing.generation, passing.socket.clone(), early));
         }
     }
 }
@@ -41,7 +60,7 @@ async fn wait_out_plain_ddl(catalog: &KnownCatalog) {
     }
 }
 
-async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf) {
+async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf, mut early: Option<EarlyRead>) {
     let catalog = Arc::clone(&gate.catalog);
     let mut wake = catalog.wake.subscribe();
     // The gate's and the server's change counts at the last valid read.
@@ -61,7 +80,15 @@ async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf) {
         let begun = Instant::now();
         let known = counted.filter(|_| read == Some(since));
         let name = gate.name.lock().clone();
-        match definitions::read_if_changed(&socket, &name, known).await {
+        let ahead = match early.take().filter(|early| early.since == since) {
+            Some(early) => early.task.await.ok().filter(Result::is_ok),
+            None => None,
+        };
+        let result = match ahead {
+            Some(result) => result,
+            None => definitions::read_if_changed(&socket, &name, known).await,
+        };
+        match result {
             Ok((now, definitions)) => {
                 counted = Some(now);
                 if let Some(definitions) = definitions {

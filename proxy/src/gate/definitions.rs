@@ -100,12 +100,10 @@ const COUNTED: &str = "SELECT coalesce(sum(pg_stat_get_tuples_inserted(c) + pg_s
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
+pub(super) type ReadResult = Result<(i64, Option<Definitions>), GateQueryError>;
+
 /// Returns the current change count, and the definitions if it differs from `counted`.
-pub(super) async fn read_if_changed(
-    socket: &Path,
-    name: &str,
-    counted: Option<i64>,
-) -> Result<(i64, Option<Definitions>), GateQueryError> {
+pub(super) async fn read_if_changed(socket: &Path, name: &str, counted: Option<i64>) -> ReadResult {
     let looking = async {
         let line = connect(0, socket, name).await?;
         let now: i64 = line.client.query_typed_one(COUNTED, &[]).await?.try_get(0)?;

@@ -145,6 +145,7 @@ pub struct Gate {
     pub(crate) calls: Semaphore,
     pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
+    early_read: Mutex<Option<catalog::EarlyRead>>,
     /// Of the tenant's database, which may be renamed while the gate is open.
     name: Mutex<String>,
     pub allowance: Arc<Allowance>,
@@ -204,6 +205,7 @@ impl Gate {
             calls: Semaphore::new(crate::config::MAX_GATE_CALLS),
             postmaster: ProbeCache::default(),
             catalog: Arc::default(),
+            early_read: Mutex::default(),
             name: Mutex::default(),
             allowance: Arc::new(allowance),
             cpu_treatment: Mutex::new(CpuTreatment::Nicer(0)),

@@ -432,3 +432,24 @@ async fn a_gate_knows_its_catalog() {
     gate.close("the test says so");
     assert!(gate.catalog.current().1.is_none());
 }
+
+/// The early read goes to another instance, so that the catalog shows which read was used.
+#[tokio::test]
+async fn a_catalog_that_was_read_before_the_gate_opened_counts_only_in_that_term() {
+    let (postgres, other) = tokio::join!(Postgres::start(), Postgres::start());
+    let define =
+        "CREATE FUNCTION f() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.early', '1', false) $$";
+    other.admin().await.batch_execute(define).await.unwrap();
+    for is_same_term in [true, false] {
+        let cluster = Cluster::start().await;
+        cluster.gate(1).read_catalog_ahead(cluster.epoch().term(), other.socket(), "app".into());
+        if !is_same_term {
+            cluster.elect();
+            cluster.promote(1);
+        }
+        cluster.open(1, &postgres);
+        cluster.until_catalog_read().await;
+        let variables = cluster.gate(1).catalog.current().1.unwrap().variables();
+        assert_eq!(variables.contains(&b"app.early"[..].into()), is_same_term);
+    }
+}

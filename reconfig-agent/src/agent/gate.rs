@@ -7,6 +7,8 @@ use std::time::Duration;
 
 #[async_trait::async_trait]
 pub trait GateControl: Send + Sync + 'static {
+    /// The instance was promoted, and its gate is about to open in this term. `name` is the database's name there.
+    fn prepare(&self, _database: DatabaseId, _epoch: Epoch, _socket_dir: &Path, _name: &str) {}
     /// Sessions pass to the instance behind `socket_dir`, in this term.
     fn open(&self, database: DatabaseId, epoch: Epoch, socket_dir: &Path);
     /// Keeps sessions and their backends, but forwards nothing in either direction.

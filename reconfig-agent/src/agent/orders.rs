@@ -178,6 +178,9 @@ impl Agent {
             state.became_primary(epoch, was_primary);
             state.check_epoch(replica.id, epoch)?;
         }
+        if let Some(record) = self.map().databases.get(&replica.database).filter(|_| !was_primary) {
+            self.gates().prepare(replica.database, epoch.term(), replica.instance.sockets(), &record.name);
+        }
         // The epoch row is written before any standby attaches: WAL with this promotion but without its row
         // could not be placed in the history (see `quorate_model::position::full_history`).
         let (slots, row) = tokio::join!(
