@@ -37,8 +37,9 @@ pub type DirectedLink = (String, String);
 #[derive(Debug)]
 struct Switch {
     is_cut: watch::Sender<bool>,
-    /// Of connections. The ring waits far longer for its datagrams.
+    /// Of connections.
     delay: Duration,
+    datagram_delay_ms: AtomicU64,
     /// Datagrams forwarded and dropped.
     passed: AtomicU64,
     lost: AtomicU64,
@@ -46,7 +47,8 @@ struct Switch {
 
 impl Switch {
     fn new(delay: Duration) -> Arc<Switch> {
-        Arc::new(Switch { is_cut: watch::Sender::new(false), delay, passed: 0.into(), lost: 0.into() })
+        let (datagram_delay_ms, passed, lost) = Default::default();
+        Arc::new(Switch { is_cut: watch::Sender::new(false), delay, datagram_delay_ms, passed, lost })
     }
 
     /// Waits until the link is not cut.
@@ -148,6 +150,12 @@ impl Links {
         self.set(ways, false)
     }
 
+    pub fn delay_datagrams(&self, ways: &[DirectedLink], ms: u64) -> anyhow::Result<()> {
+        ways.iter().try_for_each(|way| {
+            self.switch(way).map(|switch| switch.datagram_delay_ms.store(ms, Ordering::SeqCst))
+        })
+    }
+
     fn set(&self, ways: &[DirectedLink], cut: bool) -> anyhow::Result<()> {
         for way in ways {
             self.switch(way)?.is_cut.send_replace(cut);
@@ -177,15 +185,24 @@ async fn bind() -> anyhow::Result<(TcpListener, UdpSocket)> {
 }
 
 async fn datagrams(socket: UdpSocket, target: SocketAddrV4, switch: Arc<Switch>) {
-    let mut buffer = [0; DATAGRAM_BYTES];
+    let (mut buffer, socket) = ([0; DATAGRAM_BYTES], Arc::new(socket));
     loop {
         // An error reports that an earlier datagram was refused.
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
         if *switch.is_cut.borrow() {
             switch.lost.fetch_add(1, Ordering::SeqCst);
-        } else {
-            switch.passed.fetch_add(1, Ordering::SeqCst);
-            let _ = socket.send_to(&buffer[..length], target).await;
+            continue;
+        }
+        switch.passed.fetch_add(1, Ordering::SeqCst);
+        match switch.datagram_delay_ms.load(Ordering::SeqCst) {
+            0 => _ = socket.send_to(&buffer[..length], target).await,
+            ms => {
+                let (socket, datagram) = (socket.clone(), buffer[..length].to_vec());
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(ms)).await;
+                    socket.send_to(&datagram, target).await
+                });
+            }
         }
     }
 }

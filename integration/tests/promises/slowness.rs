@@ -1,12 +1,12 @@
-//! Promise: a pause below `suspect_after_ms` fails nothing over, even on the map's leader, and slow disks only make a
-//! failover slow.
+//! Promise: a pause below `suspect_after_ms` fails nothing over, even on the map's leader, slow disks only make a
+//! failover slow, and slow links only make results slow.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::nemesis::Pause;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, nemesis, throttling, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, nemesis, throttling, wait, with_cluster,
 };
 use std::time::Duration;
 
@@ -34,6 +34,31 @@ fn a_failover_ends_on_slow_disks() {
             ensure!(cluster.slow_flushes()?.count()? > 10, "the flushes were not slow");
             cluster.slow_flushes()?.set(Duration::ZERO)?;
             ledger.end(&cluster.others(&leader)[0].app()).await?.verify()
+        },
+    );
+}
+
+#[test]
+fn commits_go_on_when_the_round_trip_outlasts_a_lease() {
+    // So that no late heartbeat causes a failover.
+    let settings = vec![("suspect_after_ms", "5000".to_owned())];
+    with_cluster(
+        ClusterOptions { nodes: 3, links: true, settings, ..ClusterOptions::default() },
+        async |cluster| {
+            let (primary, ledger) = load_beside_leader(cluster).await?;
+            let (links, node) = (cluster.links().context("no links")?, cluster.node(&primary)?);
+            links.delay_datagrams(&links.of(&primary), 250)?;
+            // Until the last lease has expired.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            ledger.progress(50, HEAL_LIMIT).await?;
+            let log = || std::fs::read_to_string(cluster.demo_dir().join(&primary).join("log"));
+            ensure!(log()?.contains("leases do not arrive in time"), "the leases were not late");
+            links.delay_datagrams(&links.of(&primary), 0)?;
+            wait::until_true("leases count again", HEAL_LIMIT, || {
+                log().is_ok_and(|log| log.contains("reads=Lease"))
+            })
+            .await?;
+            ledger.end(&node.app()).await?.verify()
         },
     );
 }

@@ -2,11 +2,12 @@
 //! datagrams.
 
 use super::Agent;
-use super::replica::LocalReplica;
+use super::replica::{LeaseFallback, LocalReplica};
 use crate::controls;
 use quorate_clock::{BootTime, boot_now, nanos};
-use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, ReplicaId};
+use quorate_model::{Database, DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Reads, ReplicaId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest lease that a node may grant; a daemon that starts assumes that it granted one just before.
@@ -85,6 +86,49 @@ impl Agent {
             }
             None => self.gates().drop_lease(replica.database),
         }
+    }
+
+    /// What a primary's results wait for. Over a link whose round trip outlasts a lease, it never holds one, and yet nobody
+    /// suspects it. Confirmations then take the leases' place, which is safe at any time.
+    pub(super) fn reads_of(&self, replica: &Arc<LocalReplica>, record: &Database) -> Reads {
+        let mut state = replica.state();
+        let needs_grants = !record.is_read_only() && !record.current.is_single();
+        let is_leased = state.lease(replica.id, record).is_some_and(|until| until > boot_now());
+        if let Some(term) = state.leading.filter(|_| needs_grants && !is_leased)
+            && state.lease_fallback == LeaseFallback::Off
+        {
+            state.lease_fallback = LeaseFallback::Probing;
+            tokio::spawn(self.clone().fall_back(replica.clone(), term));
+        }
+        if state.has_lease_fallback() { Reads::Confirm } else { record.options.reads }
+    }
+
+    /// Lasts while voters confirm and no lease arrives. A primary that is cut off keeps waiting for a lease, because it
+    /// then holds new requests, which can go to its successor.
+    async fn fall_back(self, replica: Arc<LocalReplica>, term: Epoch) {
+        let database = replica.database;
+        let has_no_lease = |since| {
+            let (map, state) = (self.map(), replica.state());
+            map.databases.get(&database).is_some_and(|record| state.lease(replica.id, record) < Some(since))
+        };
+        loop {
+            let began = boot_now();
+            tokio::time::sleep(MAX_LEASE).await;
+            if !(has_no_lease(began) && self.confirm(database, term).await && has_no_lease(began)) {
+                break;
+            }
+            if std::mem::replace(&mut replica.state().lease_fallback, LeaseFallback::On(term))
+                == LeaseFallback::Probing
+            {
+                tracing::warn!(%database, "leases do not arrive in time; each result now waits for a secondary's confirmation");
+            }
+        }
+        replica.state().lease_fallback = LeaseFallback::Off;
+    }
+
+    /// Whether the primary here releases results by confirmations, for want of a lease.
+    pub fn has_lease_fallback(&self, database: DatabaseId) -> bool {
+        self.replica_of(database).is_some_and(|replica| replica.state().has_lease_fallback())
     }
 
     /// Grants the primary of `epoch` a lease until `until` on this node's clock, if `asked` is the database's

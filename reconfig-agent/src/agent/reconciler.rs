@@ -374,7 +374,11 @@ impl Agent {
             state.next_task(replica.id, database)
         };
         if replica.state().leading.is_some() {
-            self.gates().set_rules(replica.database, database.options.reads, database.options.commits);
+            self.gates().set_rules(
+                replica.database,
+                self.reads_of(replica, database),
+                database.options.commits,
+            );
             let (last, settled) =
                 (self.voters_to_feed_last(replica, database), database.phase == Phase::Stable);
             let (voters, k) = (&database.current.voters, database.current.k as usize);

@@ -50,6 +50,7 @@ pub struct LocalState {
     pub led_until: Option<Instant>,
     /// When it last granted a lease.
     pub granted_at: Option<BootTime>,
+    pub lease_fallback: LeaseFallback,
     /// The slots that were last set up, with the postmaster's pid at that time.
     pub slots: Option<(u32, BTreeSet<String>)>,
     /// Of a primary: its standbys whose replay is behind.
@@ -64,6 +65,16 @@ pub struct LocalState {
     pub is_gone: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
+}
+
+/// Whether a primary's results wait for confirmations, because its leases expire before they arrive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LeaseFallback {
+    #[default]
+    Off,
+    Probing,
+    /// In this term.
+    On(Epoch),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,6 +106,10 @@ impl CapacityChange {
 }
 
 impl LocalState {
+    pub fn has_lease_fallback(&self) -> bool {
+        self.leading.is_some_and(|term| self.lease_fallback == LeaseFallback::On(term))
+    }
+
     /// The last known end of its WAL; for a divergent replica, the position that was found divergent.
     pub fn position(&self) -> Option<Position> {
         let sampled = self.report.as_ref().and_then(|r| r.position);
@@ -134,6 +149,7 @@ impl LocalReplica {
             latest_order_for: None,
             led_until: None,
             granted_at: None,
+            lease_fallback: LeaseFallback::Off,
             slots: None,
             lagging: BTreeSet::new(),
             scrub: None,

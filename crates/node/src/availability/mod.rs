@@ -100,7 +100,8 @@ impl Measurement {
                 let evidence = Evidence {
                     pulse,
                     is_open: gate.as_ref().is_some_and(|gate| gate.report().is_open()),
-                    is_leased: gate.is_some_and(|gate| gate.is_leased()),
+                    is_leased: gate
+                        .is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
                     granted_ago_ms: pulse
                         .and_then(|pulse| pulse.granted_at)
                         .map(|at| millis_between(at, now)),

@@ -200,7 +200,8 @@ impl DatabaseMetrics {
 
     /// A primary that is cut off keeps its gate open, but lets no result pass.
     fn is_open(&self, database: DatabaseId) -> bool {
-        self.gates.find(database).is_some_and(|gate| gate.report().is_open() && gate.is_leased())
+        let gate = self.gates.find(database).filter(|gate| gate.report().is_open());
+        gate.is_some_and(|gate| gate.is_leased() || self.agent.has_lease_fallback(database))
     }
 
     async fn sample(&self) {
