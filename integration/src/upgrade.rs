@@ -10,6 +10,19 @@ pub const UPGRADE_LIMIT: Duration = Duration::from_secs(600);
 /// The version under test.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// What `quorate import` and `quorate upgrade-database` print as they go.
+pub const MIGRATION_STEPS: [&str; 9] = [
+    ": creating",
+    "creating its slot",
+    "dumping",
+    "restoring",
+    "analyzing",
+    "verifying",
+    "cutover: closing the source",
+    "cutover: copying the rest",
+    "cutover: opening the copies",
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpgradeHook {
     Restart,

@@ -12,7 +12,6 @@ pub mod report;
 pub use controls::ChaosControl;
 pub use plan::ChaosKind;
 
-use crate::admin::DatabaseView;
 use crate::containers::{ComposeCluster, HEAL_LIMIT, NODES, SECOND_DATABASE};
 use crate::faults::FaultTiming;
 use crate::gaps::Micros;
@@ -25,6 +24,7 @@ use checks::workloads::{CheckWorkloads, SHARED_BACKENDS};
 use inflict::Strike;
 use plan::ChaosFault;
 use report::ChaosReport;
+use std::cell::Cell;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -38,8 +38,25 @@ const COMMITS: u64 = 40;
 /// Faults per ledger. Recreating its table keeps base backups quick.
 const BATCH_FAULTS: usize = 22;
 /// Faults that end no daemon, so that leaks add up.
-const SOAK_KINDS: [ChaosKind; 4] =
-    [ChaosKind::PausePrimary, ChaosKind::PauseOther, ChaosKind::CutPrimary, ChaosKind::CutOthers];
+const SOAK_KINDS: [ChaosKind; 11] = {
+    use ChaosKind::*;
+    [
+        PausePrimary,
+        PauseOther,
+        CutPrimary,
+        CutOthers,
+        CutInbound,
+        CutOutbound,
+        Loss,
+        Delay,
+        SlowDisk,
+        ClockAhead,
+        ClockBehind,
+    ]
+};
+const TOO_LATE: &str = "after the operation's end";
+/// One fault in so many may come after the operation that it was meant to interrupt, and one more.
+const FAULTS_PER_MISS: usize = 25;
 
 /// A run goes on until both `count` and `time` are reached.
 #[derive(Clone, Debug)]
@@ -61,6 +78,11 @@ pub async fn run(
     report: &mut ChaosReport,
 ) -> anyhow::Result<()> {
     let second = create_second(cluster).await?;
+    if options.kinds.contains(&ChaosKind::DuringMajorUpgrade) {
+        // The command's login would create it, and its replicas would look like a leak.
+        let log_in = async || Ok(cluster.app(NODES[0]).with_database("demo.postgres").session().await);
+        wait::until("the server's own database", HEAL_LIMIT, log_in).await?;
+    }
     let mut plan = BatchPlan { seed: options.seed, second: Some(second), plant_loss: false };
     // Without faults, so that the start is measured on daemons that have served every client.
     batch_and_rest(cluster, std::iter::empty(), &plan, report).await?;
@@ -164,15 +186,16 @@ async fn batch(
     let ledger = Ledger::begin(LedgerPlan::over(&ports, WRITERS).paced(PACE)).await?;
     let (origin, mut windows) = (report.now().saturating_sub(ledger.now()), Vec::new());
     let steps = async {
-        let mut view = cluster.wait_whole(&NODES).await?;
         for fault in faults {
             let number = report.faults.len() + 1;
-            let outcome = one(cluster, &ledger, &fault, &mut view).await;
+            let outcome = one(cluster, &ledger, &fault).await;
             let (told, window) = outcome.with_context(|| format!("fault {number}, {fault:?}"))?;
             let seconds = report.now() / 1_000_000;
-            eprintln!("{}:{:02} {number} {}: {told}", seconds / 60, seconds % 60, fault.kind.name());
+            eprintln!("{}:{:02} {number} {}: {told}", seconds / 60, seconds % 60, window.kind.name());
             report.add_fault(window.kind.name(), origin + window.time.start, window.healed_after, told);
             windows.push(window);
+            let misses = report.faults.iter().filter(|fault| fault.told.contains(TOO_LATE)).count();
+            ensure!(misses <= 1 + number / FAULTS_PER_MISS, "{misses} faults came {TOO_LATE}");
         }
         workloads.progress().await?;
         if plan.plant_loss {
@@ -223,22 +246,26 @@ struct ChaosWindow {
     healed_after: Duration,
 }
 
-/// `view` is the healthy database, before the fault and afterwards.
 async fn one(
     cluster: &ComposeCluster,
     ledger: &Ledger,
     fault: &ChaosFault,
-    view: &mut DatabaseView,
 ) -> anyhow::Result<(String, ChaosWindow)> {
     ledger.progress(COMMITS, HEAL_LIMIT).await.context("commits before the fault")?;
-    let before = view.clone();
+    let before = cluster.wait_whole(&NODES).await.context("before the fault")?;
     let victims = fault.victims(&before.primary()?.node);
     let from = ledger.now();
-    let done = Strike { cluster, ledger, fault, before: &before, victims: &victims }.inflict().await?;
+    let strike =
+        Strike { cluster, ledger, fault, before: &before, victims: &victims, is_late: Cell::default() };
+    let mut done = strike.inflict().await?;
+    // It was a fault all the same, of its plain kind.
+    let late = fault.parts.first().filter(|_| strike.is_late.get());
+    done.extend(late.map(|_| format!(", but {TOO_LATE}")));
     let undone = Instant::now();
-    *view = cluster.wait_whole(&NODES).await.with_context(|| format!("after it {done}"))?;
+    let view = cluster.wait_whole(&NODES).await.with_context(|| format!("after it {done}"))?;
     let healed_after = undone.elapsed();
     ledger.progress(COMMITS, HEAL_LIMIT).await.with_context(|| format!("commits after it {done}"))?;
+    cluster.ensure_no_damage(NODES[0]).await.with_context(|| format!("after it {done}"))?;
 
     let (old, new) = (&before.row.epoch, &view.row.epoch);
     let ends_term = matches!(
@@ -249,14 +276,15 @@ async fn one(
             | ChaosKind::PowerPrimary
             | ChaosKind::PowerAll
     );
-    ensure!(!ends_term || old != new, "it {done}, and the epoch stayed {old}");
+    let [old_term, new_term] = [old, new].map(|epoch| epoch.rsplit_once('.').map(|(term, _)| term));
+    ensure!(!ends_term || old_term != new_term, "it {done}, and the term of {old} went on");
     let told = format!(
         "{done}; whole after {:.1} s; primary {} -> {}, epoch {old} -> {new}",
         healed_after.as_secs_f64(),
         before.primary()?.node,
         view.primary()?.node,
     );
-    Ok((told, ChaosWindow { kind: fault.kind, time: from..ledger.now(), healed_after }))
+    Ok((told, ChaosWindow { kind: late.unwrap_or(fault).kind, time: from..ledger.now(), healed_after }))
 }
 
 /// Deletes the oldest row of each writer. Unless all their first replies were lost, some were acknowledged.

@@ -105,21 +105,32 @@ impl ComposeCluster {
         docker(&[&psql[..], &["-c", copies::TABLE_DIGESTS, &replica.database]].concat()).await
     }
 
+    /// A replica that a fault has destroyed is rebuilt, and the cluster is whole again.
+    pub async fn ensure_no_damage(&self, node: &str) -> anyhow::Result<()> {
+        let ask = async || Ok(self.admin(node).await?.rows("SHOW EVENTS").await);
+        let events = wait::until("the events", HEAL_LIMIT, ask).await?;
+        let damage = events.iter().find(|row| row.text("event").is_ok_and(|event| event == "damaged"));
+        damage.map_or(Ok(()), |event| bail!("a replica was damaged: {event:?}"))
+    }
+
+    /// The ends of the instances' logs in a container.
+    pub async fn postgres_logs(container: &ContainerState) -> anyhow::Result<String> {
+        let script = "find /var/lib/quorate -name postgres.log -exec tail -v -n 3000 {} +";
+        docker(&["exec", &container.id, "sh", "-c", script]).await
+    }
+
     pub async fn ensure_no_panics(&self) -> anyhow::Result<()> {
         try_join_all(self.containers().await?.iter().map(ensure_no_panic)).await.map(drop)
     }
 }
 
-/// The demo's database, and then the second if it exists.
+/// The demo's database, and then the second and the server's own if they exist.
 async fn databases(admin: &AdminClient) -> anyhow::Result<Vec<DatabaseView>> {
     let mut views = vec![admin.database(DEMO_DATABASE).await?];
-    if admin
-        .databases()
-        .await?
-        .iter()
-        .any(|row| format!("{}.{}", row.server, row.database) == SECOND_DATABASE)
-    {
-        views.push(admin.database(SECOND_DATABASE).await?);
+    for name in admin.databases().await?.iter().map(|row| format!("{}.{}", row.server, row.database)) {
+        if [SECOND_DATABASE, "demo.postgres"].contains(&name.as_str()) {
+            views.push(admin.database(&name).await?);
+        }
     }
     Ok(views)
 }

@@ -94,7 +94,7 @@ pub fn check(
         verdict.reads += reader.reads;
         verdict.stale.extend(reader.stale.iter().cloned());
         add(&mut verdict.read_errors, &reader.errors);
-        let gone = reader.seen.iter().map(|(client, seq)| (*client, *seq)).filter(|e| !there.contains(e));
+        let gone = reader.seen.iter().copied().filter(|e| !there.contains(e));
         verdict.vanished.extend(gone);
     }
     verdict.acks = Acknowledged::new(acks);

@@ -48,7 +48,7 @@ impl LedgerReader {
     /// Returns whether the session is still usable.
     async fn read(&self, session: &TestSession, client: u32, record: &mut ReaderRecord) -> bool {
         let expected = self.shared.acknowledged(client);
-        let seen = record.seen.get(&client).copied().unwrap_or(0);
+        let seen = record.seen.range((client, 0)..=(client, u64::MAX)).next_back().map_or(0, |(_, seq)| *seq);
         let sql = format!("SELECT coalesce(max(seq), 0) FROM ledger WHERE client = {client}");
         match timeout(super::writer::ANSWER_LIMIT, session.value(&sql)).await {
             Ok(Ok(value)) => {
@@ -61,7 +61,7 @@ impl LedgerReader {
                     ));
                 }
                 if highest > 0 {
-                    record.seen.insert(client, highest.max(seen));
+                    record.seen.insert((client, highest));
                 }
                 true
             }

@@ -1,7 +1,7 @@
 //! The records that the ledger's clients keep.
 
 use crate::gaps::Micros;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio_postgres::Error;
 
 /// One attempt to commit the row (client, seq). A seq is never retried, so each row has one outcome.
@@ -59,8 +59,8 @@ pub struct ReaderRecord {
     /// Reads that missed a row acknowledged before they were sent (safety:fresh-reads), or that an earlier
     /// read had shown (safety:stable-reads).
     pub stale: Vec<String>,
-    /// The highest seq of each client that a read showed.
-    pub seen: BTreeMap<u32, u64>,
+    /// Each client and seq that a read showed.
+    pub seen: BTreeSet<(u32, u64)>,
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::containers::engine::docker;
 use crate::containers::{ComposeCluster, HEAL_LIMIT, NODES, REPLACE_NODE};
 use active::ActiveFault;
 use anyhow::{Context, ensure};
+use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,8 @@ pub(super) struct Strike<'a> {
     pub fault: &'a ChaosFault,
     pub before: &'a DatabaseView,
     pub victims: &'a [&'a str],
+    /// The operation that it was meant to interrupt had ended.
+    pub is_late: Cell<bool>,
 }
 
 impl Strike<'_> {

@@ -9,18 +9,6 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-pub const STEPS: [&str; 9] = [
-    ": creating",
-    "creating its slot",
-    "dumping",
-    "restoring",
-    "analyzing",
-    "verifying",
-    "cutover: closing the source",
-    "cutover: copying the rest",
-    "cutover: opening the copies",
-];
-
 #[derive(Clone, Copy)]
 pub enum Victim<'a> {
     Command,

@@ -1,6 +1,6 @@
 //! An import under the ledger loses nothing, whatever is killed, and never are both sides writable.
 
-use super::interrupt::{self, STEPS, Victim};
+use super::interrupt::{self, Victim};
 use super::{CONTENTS, EXPECTED, filled_source, plain, psql, quorate, says, socket_url};
 use crate::applications::expect;
 use crate::coordinator_loss::GAP_LIMIT;
@@ -10,6 +10,7 @@ use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sql::expect_sqlstate;
+use quorate_integration::upgrade::MIGRATION_STEPS;
 use quorate_integration::{Cluster, ClusterOptions, Endpoint, Ledger, copies, wait, with_cluster};
 use std::time::Duration;
 
@@ -100,7 +101,8 @@ fn an_import_survives_a_kill_at_each_step() {
             ("source", Victim::Plain(&source)),
             ("target", Victim::Primary(&["acme.app"])),
         ];
-        for (step, (name, victim)) in STEPS.into_iter().flat_map(|step| victims.map(|victim| (step, victim)))
+        for (step, (name, victim)) in
+            MIGRATION_STEPS.into_iter().flat_map(|step| victims.map(|victim| (step, victim)))
         {
             let round = async {
                 let ledger = ledger_on(&[source.endpoint()]).await?;

@@ -1,6 +1,6 @@
 //! `quorate upgrade-database` takes a database from 15 to 18 under the ledger.
 
-use super::interrupt::{self, STEPS, Victim};
+use super::interrupt::{self, Victim};
 use super::online::{CHANGES, UNFOLLOWED, has_the_changes, ledger_on};
 use super::{psql, quorate, says};
 use crate::applications::expect;
@@ -12,6 +12,7 @@ use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{RegionPair, SETTLE_LIMIT, with_regions};
 use quorate_integration::stream::{self, LedgerStream};
+use quorate_integration::upgrade::MIGRATION_STEPS;
 use quorate_integration::{Cluster, ClusterOptions, Endpoint, backups, binaries, ledger, with_cluster};
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ fn an_upgrade_survives_a_kill_at_each_step() {
                 ("source", Victim::Primary(&["demo.old"])),
                 ("target", Victim::Primary(&["demo.upgrade-old", "demo.old"])),
             ];
-            let steps = STEPS.into_iter().chain(["turning logical replication on"]);
+            let steps = MIGRATION_STEPS.into_iter().chain(["turning logical replication on"]);
             for (step, (name, victim)) in steps.flat_map(|step| victims.map(|victim| (step, victim))) {
                 let round = async {
                     let (ports, upgrade) = database_of_15(cluster, "old").await?;

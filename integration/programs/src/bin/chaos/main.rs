@@ -1,4 +1,4 @@
-//! `chaos`: random faults against the containers of `docker/` under load, then the controls, and a report. Ends with 1 when
+//! `chaos`: the controls, random faults against the containers of `docker/` under load, and a report. Ends with 1 when
 //! a check found a violation, a fault did not happen, a daemon crashed, the cluster did not heal or a control was not caught.
 
 mod setup;
@@ -166,9 +166,6 @@ async fn run(args: &Args, options: &ChaosOptions, report: &mut ChaosReport) -> a
     report.save()?;
 
     let began = Instant::now();
-    if options.count > 0 || !options.time.is_zero() || options.soak > Some(0) {
-        run_faults(options, &directory, report).await?;
-    }
     for control in args.controls() {
         let outcome = control.run(options.seed).await;
         println!(
@@ -180,6 +177,9 @@ async fn run(args: &Args, options: &ChaosOptions, report: &mut ChaosReport) -> a
         report.save()?;
     }
     report.verify()?;
+    if options.count > 0 || !options.time.is_zero() || options.soak > Some(0) {
+        run_faults(options, &directory, report).await?;
+    }
     let Some(path) = &args.document else { return Ok(()) };
     let tables = format!("{}\n\nSeed {}: {}.", report.totals.table(), options.seed, report.totals.totals());
     document::write(path, &tables, report.setup.get("software").map_or("", String::as_str), began.elapsed())
@@ -206,9 +206,15 @@ async fn run_faults(
     let outcome = steps.await;
     if outcome.is_err() {
         for container in cluster.containers().await.unwrap_or_default() {
-            let log = engine::log(&container.id, "all").await.unwrap_or_else(|error| format!("{error:#}"));
-            if let Err(error) = std::fs::write(directory.join(format!("{}.log", container.node)), log) {
-                eprintln!("the log of {} is not kept: {error}", container.node);
+            let logs = [
+                ("log", engine::log(&container.id, "all").await),
+                ("postgres.log", ComposeCluster::postgres_logs(&container).await),
+            ];
+            for (ending, log) in logs {
+                let path = directory.join(format!("{}.{ending}", container.node));
+                if let Err(error) = std::fs::write(&path, log.unwrap_or_else(|error| format!("{error:#}"))) {
+                    eprintln!("{} is not kept: {error}", path.display());
+                }
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Finds what an isolation level forbids in a history of lists.
 //!
 //! The last state of a list is the order of its versions. A transaction without a known outcome counts as committed if one
-//! of its values is there, and is ignored otherwise.
+//! of its values is there. Of those that did not commit, only the reads are judged.
 
 use super::graph::ListEdge::{ReadWrite, RealTime, WriteRead, WriteWrite};
 use super::graph::{ListCycle, ListEdge, ListGraph};
@@ -39,6 +39,9 @@ pub fn find(history: &ListHistory, level: IsolationLevel) -> Vec<ListAnomaly> {
         search.check_appends(id);
         search.check_internal(id, level);
         all[id].reads().for_each(|(key, list)| search.check_read(id, key, list));
+    }
+    for id in (0..all.len()).filter(|id| committed.binary_search(id).is_err()) {
+        all[id].reads().for_each(|(key, list)| search.check_uncommitted_read(id, key, list));
     }
     search.add_real_time(&committed);
     if let Some(cycle) = forbidden(level).iter().find_map(|(kinds, apart)| search.graph.cycle(kinds, *apart))
@@ -145,17 +148,33 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Also adds the read's edges.
-    fn check_read(&mut self, id: usize, key: u64, list: &[u64]) {
+    /// Checks that a read is a version of the list, and a fresh one. Returns the writers of the later versions.
+    fn check_version(&mut self, id: usize, key: u64, list: &[u64]) -> Option<Vec<usize>> {
         let (all, last) = (self.all, self.last(key));
         let Some(missed) = last.strip_prefix(list) else {
             self.check_values(key, list, Some(id));
-            return self.note(
-                "incompatible order",
-                format!("k{key} was {list:?}, and ends as {last:?}"),
-                [id],
-            );
+            self.note("incompatible order", format!("k{key} was {list:?}, and ends as {last:?}"), [id]);
+            return None;
         };
+        let later = Vec::from_iter(missed.iter().filter_map(|value| self.writer(key, *value)));
+        let is_earlier =
+            |writer: &&usize| all[**writer].acknowledged_at().is_some_and(|at| at < all[id].began);
+        if let Some(&writer) = later.iter().find(is_earlier) {
+            self.note("stale read", format!("a read of k{key} lacks an acknowledged append"), [writer, id]);
+        }
+        Some(later)
+    }
+
+    /// On a deposed primary, no transaction that appends commits. Its client has seen the reads all the same.
+    fn check_uncommitted_read(&mut self, id: usize, key: u64, list: &[u64]) {
+        let others =
+            Vec::from_iter(list.iter().copied().filter(|value| self.writer(key, *value) != Some(id)));
+        self.check_version(id, key, &others);
+    }
+
+    /// Also adds the read's edges.
+    fn check_read(&mut self, id: usize, key: u64, list: &[u64]) {
+        let (all, Some(later)) = (self.all, self.check_version(id, key, list)) else { return };
         if let Some(&value) = list.last()
             && let Some(writer) = self.writer(key, value).filter(|writer| *writer != id)
         {
@@ -168,13 +187,8 @@ impl<'a> Search<'a> {
                 );
             }
         }
-        let later = Vec::from_iter(missed.iter().filter_map(|value| self.writer(key, *value)));
         if let Some(&next) = later.first() {
             self.graph.add(id, ReadWrite, next);
-        }
-        let is_earlier = |writer: &usize| all[*writer].acknowledged_at().is_some_and(|at| at < all[id].began);
-        if let Some(writer) = later.into_iter().find(is_earlier) {
-            self.note("stale read", format!("a read of k{key} lacks an acknowledged append"), [writer, id]);
         }
     }
 

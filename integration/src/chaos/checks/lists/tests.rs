@@ -49,11 +49,19 @@ fn names(transactions: &[ListTransaction], x: &[u64], y: &[u64]) -> [String; 3] 
 fn a_serial_history_has_no_anomaly() {
     let serial = [
         during(0, 1, &[read(X, &[]), append(X, 1), append(X, 2), read(X, &[1, 2])]),
-        failed(&[append(X, 3), read(Y, &[7])]),
+        failed(&[append(X, 3), read(X, &[1, 2, 3])]),
         during(2, 3, &[read(X, &[1, 2]), append(Y, 4), append(X, 5), read(X, &[1, 2, 5])]),
         during(4, 5, &[read(Y, &[4]), read(X, &[1, 2, 5])]),
     ];
     assert_eq!(names(&serial, &[1, 2, 5], &[4]), [""; 3]);
+}
+
+#[test]
+fn the_reads_of_a_transaction_that_did_not_commit_count() {
+    let deposed = ListTransaction { began: 2, ..failed(&[append(X, 2), read(X, &[2])]) };
+    assert_eq!(names(&[during(0, 1, &[append(X, 1)]), deposed], &[1], &[]), ["stale read"; 3]);
+    let vanished = [unknown(&[append(X, 1)]), unknown(&[read(X, &[1]), append(Y, 2)])];
+    assert_eq!(names(&vanished, &[], &[]), ["incompatible order"; 3]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, SystemTime};
 use tempfile::NamedTempFile;
 use tokio::process::Command;
-use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The exit statuses for: failed, no majority, no node reached, outcome unknown.
 const ORDERLY_FAILURES: [i32; 4] = [1, 3, 4, 5];
@@ -18,16 +18,16 @@ const RUN_LIMIT: Duration = HEAL_LIMIT.saturating_mul(3);
 pub struct LongCommand {
     output: NamedTempFile,
     /// Dropping it kills the command.
-    exit: JoinSet<std::io::Result<(ExitStatus, SystemTime)>>,
+    exit: AbortOnDropHandle<std::io::Result<(ExitStatus, SystemTime)>>,
 }
 
 impl LongCommand {
     pub fn start(mut command: Command) -> anyhow::Result<LongCommand> {
-        let (output, mut exit) = (NamedTempFile::new()?, JoinSet::new());
+        let output = NamedTempFile::new()?;
         command.stdout(output.as_file().try_clone()?).stderr(output.as_file().try_clone()?);
         let mut child = command.stdin(Stdio::null()).kill_on_drop(true).spawn()?;
-        exit.spawn(async move { Ok((child.wait().await?, SystemTime::now())) });
-        Ok(LongCommand { output, exit })
+        let exit = tokio::spawn(async move { Ok((child.wait().await?, SystemTime::now())) });
+        Ok(LongCommand { output, exit: AbortOnDropHandle::new(exit) })
     }
 
     fn said(&self) -> String {
@@ -35,29 +35,20 @@ impl LongCommand {
     }
 
     /// Waits until it has printed this.
-    pub async fn reach(&mut self, step: &str) -> anyhow::Result<()> {
-        wait::until(&format!("the step {step:?}"), RUN_LIMIT, async || {
-            let (running, said) = (self.ensure_running(), self.said());
-            Ok(if running.is_err() || said.contains(step) { Ok(running) } else { Err(said) })
-        })
-        .await?
-    }
-
-    pub fn ensure_running(&mut self) -> anyhow::Result<()> {
-        ensure!(
-            self.exit.try_join_next().is_none(),
-            "the command has ended before the fault:\n{}",
-            self.said()
-        );
+    pub async fn reach(&self, step: &str) -> anyhow::Result<()> {
+        let what = format!("the step {step:?}");
+        let said = wait::until(&what, RUN_LIMIT, async || {
+            let (has_ended, said) = (self.exit.is_finished(), self.said());
+            Ok(if has_ended || said.contains(step) { Ok(said) } else { Err(said) })
+        });
+        let said = said.await?;
+        ensure!(said.contains(step), "the command has ended before {step:?}:\n{said}");
         Ok(())
     }
 
     async fn end(&mut self) -> anyhow::Result<(ExitStatus, SystemTime)> {
-        let exit = tokio::time::timeout(RUN_LIMIT, self.exit.join_next()).await;
-        Ok(exit
-            .ok()
-            .flatten()
-            .with_context(|| format!("the command does not end:\n{}", self.said()))???)
+        let exit = tokio::time::timeout(RUN_LIMIT, &mut self.exit).await;
+        Ok(exit.with_context(|| format!("the command does not end:\n{}", self.said()))???)
     }
 
     pub async fn succeed(mut self) -> anyhow::Result<()> {
@@ -67,11 +58,13 @@ impl LongCommand {
     }
 
     /// Waits for its end after a fault. Returns its error, if it has failed in an orderly way.
-    pub async fn failure_after(mut self, interruption: &Interruption) -> anyhow::Result<Option<String>> {
+    pub async fn failure_after(mut self, interruption: &Interruption<'_>) -> anyhow::Result<Option<String>> {
         let ((status, ended), said) = (self.end().await?, self.said());
+        let has_struck = interruption.note_end(ended);
         if status.success() {
-            return interruption.ensure_before(ended).map(|()| None);
+            return Ok(None);
         }
+        ensure!(has_struck, "the command had failed before the fault:\n{said}");
         let error = said.lines().rfind(|line| line.starts_with("error"));
         let error = error.filter(|_| status.code().is_some_and(|code| ORDERLY_FAILURES.contains(&code)));
         Ok(Some(

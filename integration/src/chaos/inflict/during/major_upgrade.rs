@@ -7,32 +7,19 @@ use crate::chaos::COMMITS;
 use crate::chaos::inflict::Strike;
 use crate::containers::HEAL_LIMIT;
 use crate::containers::rig::{ChaosRig, LATER_MAJOR};
-use crate::wait;
+use crate::upgrade::MIGRATION_STEPS;
 use anyhow::Context;
 
 const DATABASE: &str = "aging";
-/// What the command prints. After later steps, it might end before the fault.
-const STEPS: [&str; 7] = [
-    ": creating",
-    "creating its slot",
-    "dumping",
-    "restoring",
-    "analyzing",
-    "verifying",
-    "cutover: closing the source",
-];
+/// After the last two steps, the command might end before the fault.
+const STEPS: &[&str] = MIGRATION_STEPS.split_at(MIGRATION_STEPS.len() - 2).0;
 
 impl Strike<'_> {
     pub async fn during_major_upgrade(&self) -> anyhow::Result<String> {
         self.cluster.rig()?;
         ChaosRig::later_major()?;
-        // The first login creates it, which on a busy machine takes longer than the command waits.
-        wait::until("the server's own database", HEAL_LIMIT, async || {
-            Ok(self.port_of("demo.postgres").session().await)
-        })
-        .await?;
         let ledger = self.scratch(DATABASE).await?;
-        let mut upgrade = self.upgrade_database()?;
+        let upgrade = self.upgrade_database()?;
         let step = STEPS[self.fault.strength as usize % STEPS.len()];
         // Asking only at the step would take longer than some steps do.
         upgrade.reach(STEPS[0]).await?;

@@ -16,6 +16,7 @@ use crate::containers::{HEAL_LIMIT, NODES};
 use crate::ledger::LedgerPlan;
 use crate::{AdminClient, Endpoint, Ledger, wait};
 use anyhow::{Context, ensure};
+use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 
 /// The copy of even an empty database then takes longer than a fault needs to strike.
@@ -26,16 +27,17 @@ const REST: Duration = Duration::from_millis(200);
 const SCRATCH_PACE: Duration = Duration::from_millis(40);
 
 /// A fault that has struck and was undone.
-struct Interruption {
+struct Interruption<'a> {
     at: SystemTime,
     told: String,
+    is_late: &'a Cell<bool>,
 }
 
-impl Interruption {
-    /// For an operation that had begun before the fault, and has succeeded at `end`.
-    fn ensure_before(&self, end: SystemTime) -> anyhow::Result<()> {
-        ensure!(self.at < end, "the operation had ended before it {}", self.told);
-        Ok(())
+impl Interruption<'_> {
+    /// For an operation that had begun before the fault. Returns whether the fault has struck before its end.
+    fn note_end(&self, end: SystemTime) -> bool {
+        self.is_late.set(self.at >= end);
+        !self.is_late.get()
     }
 }
 
@@ -45,7 +47,7 @@ impl Strike<'_> {
         &self,
         focus: &str,
         spares_quorum: impl Fn(&[&str]) -> bool,
-    ) -> anyhow::Result<Interruption> {
+    ) -> anyhow::Result<Interruption<'_>> {
         let part = self.fault.parts.first().context("no part")?;
         let victims = part.victims(focus);
         let active = ActiveFault::begin(self.cluster, part, &victims).await?;
@@ -53,7 +55,7 @@ impl Strike<'_> {
         self.hold(active.since, part.hold, spares_quorum(&victims))
             .await
             .with_context(|| active.told.clone())?;
-        Ok(Interruption { at, told: active.end().await? })
+        Ok(Interruption { at, told: active.end().await?, is_late: &self.is_late })
     }
 
     async fn admin(&self) -> anyhow::Result<AdminClient> {

@@ -40,8 +40,9 @@ impl Strike<'_> {
 
         let mut told = format!("{} while {node} restored a database", interruption.told);
         let row = self.ended(&operation).await.with_context(|| told.clone())?;
-        interruption.ensure_before(time_in(&row, "updated")?)?;
+        let has_struck = interruption.note_end(time_in(&row, "updated")?);
         if !has(&row, "state", "done") {
+            ensure!(has_struck, "the restore had failed before the fault: {row:?}");
             told += &format!(", which was repeated after \"{}\"", row.text("error")?);
             self.settle().await?;
             self.operate(&restore).await.with_context(|| told.clone())?;

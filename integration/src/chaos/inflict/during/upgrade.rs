@@ -28,10 +28,9 @@ impl Strike<'_> {
             docker(&["exec", &self.cluster.container(node).await?.id, "sh", "-c", &install]).await?;
         }
 
-        let mut upgrade = self.upgrade(&nodes, FIRST_TIMEOUT)?;
+        let upgrade = self.upgrade(&nodes, FIRST_TIMEOUT)?;
         upgrade.reach(&format!("{} {primary}", if self.fault.coin { "):" } else { "restarting" })).await?;
         tokio::time::sleep(self.fault.millis_within(LEAD_MS)).await;
-        upgrade.ensure_running()?;
         // A further node may be restarting.
         let interruption = self.interrupt(&primary, |victims| victims == [&primary]).await?;
 
