@@ -77,6 +77,7 @@ pub async fn run(
     options: &ChaosOptions,
     report: &mut ChaosReport,
 ) -> anyhow::Result<()> {
+    report.restart_clock();
     let second = create_second(cluster).await?;
     if options.kinds.contains(&ChaosKind::DuringMajorUpgrade) {
         // The command's login would create it, and its replicas would look like a leak.

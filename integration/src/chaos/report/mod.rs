@@ -110,6 +110,11 @@ pub struct ControlOutcome {
 }
 
 impl ChaosReport {
+    /// The plots begin with the faults' cluster, after the controls.
+    pub fn restart_clock(&mut self) {
+        self.began = Began::default();
+    }
+
     pub fn now(&self) -> Micros {
         self.began.0.elapsed().as_micros() as Micros
     }
