@@ -97,9 +97,10 @@ impl Measurement {
                     return observation::Observation::Creating;
                 }
                 let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
+                let gate = gate.filter(|gate| gate.report().is_open());
                 let evidence = Evidence {
                     pulse,
-                    is_open: gate.as_ref().is_some_and(|gate| gate.report().is_open()),
+                    is_open: gate.is_some(),
                     is_leased: gate
                         .is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
                     granted_ago_ms: pulse
