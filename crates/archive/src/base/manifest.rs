@@ -24,7 +24,7 @@ pub const PACK_UNIT_BYTES: usize = 8192;
 
 pub type BlockHash = [u8; 32];
 
-/// SHA-256. The crate `sha2` takes three times as long on processors without instructions for it.
+/// SHA-256. Unlike the crate `sha2`, this library has vector code for processors without SHA instructions.
 pub fn block_hash(block: &[u8]) -> BlockHash {
     let mut hash = BlockHash::default();
     hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, block).as_ref());

@@ -193,7 +193,7 @@ pub async fn schema(
     contents(programs, &file).await
 }
 
-/// Servers from 15.20 and 17.12 on keep a column's version among its options. An earlier pg_dump copies that, and the
+/// Recent minor releases, such as 15.20, keep a column's version among its options. An earlier pg_dump copies that, and the
 /// restore would fail after the copy was begun.
 async fn refuse_outdated_dump(programs: &ClientPrograms, dump: &Path) -> anyhow::Result<()> {
     let (mut command, mut is_outdated) = (programs.command("pg_restore"), false);
