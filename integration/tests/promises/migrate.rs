@@ -112,6 +112,24 @@ fn servers_of_12_and_of_18_move_into_18() {
     }
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn the_sources_client_programs_import_into_a_later_major() {
+    let pg_bin = Some(binaries::postgres_major(18).unwrap());
+    with_cluster(ClusterOptions { nodes: 1, pg_bin, ..ClusterOptions::default() }, async |cluster| {
+        let (source, programs) = (plain(Some(16)).await?, binaries::postgres_major(16)?);
+        let url = socket_url(&source, "postgres", "postgres");
+        let import = format!("import --pg-bin {} {url} --offline --server", programs.display());
+        psql(&socket_url(&source, "postgres", "app"), "CREATE TABLE t AS SELECT 1 AS n").await?;
+        says(&quorate(cluster, &format!("{import} acme")).await?, &["All 1 rows are as at the source"])?;
+
+        psql(&url, "CREATE TABLE t AS SELECT 1 AS n").await?;
+        says(&quorate(cluster, &format!("{import} other --check")).await?, &["needs pg_dump 18"])?;
+        let renamed = quorate(cluster, &format!("{import} other --rename postgres=own")).await?;
+        says(&renamed, &["All 2 rows are as at the source"])
+    });
+}
+
 /// `from` and `own` are the majors of the source and of the cluster, if they are not the system's.
 async fn moves_in_and_out(cluster: &Cluster, from: Option<u32>, own: Option<u32>) -> anyhow::Result<()> {
     let (source, admin) = (filled_source(from).await?, cluster.admin().await?);

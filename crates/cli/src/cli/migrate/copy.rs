@@ -2,6 +2,7 @@
 //!
 //! It gets its name only when it is complete, so an import that is repeated knows what is left to do.
 
+use super::contents::DumpContents;
 use super::findings::some_of;
 use super::login::ProgramLogin;
 use super::plan::{MAINTENANCE, PlannedDatabase};
@@ -28,7 +29,11 @@ impl DatabaseCopier<'_> {
     pub async fn copy(&self, database: &PlannedDatabase) -> anyhow::Result<()> {
         let name = &database.name;
         if name == MAINTENANCE {
-            let found = survey::schema(self.programs, self.target, self.directory).await?;
+            let found = match database.source.schema.has_objects() {
+                true => survey::schema(self.programs, self.target, self.directory).await?,
+                // The source's own pg_dump could not read a later target.
+                false => DumpContents::default(),
+            };
             let lacking = database.source.schema.lacking_in(&found, &database.unsupported);
             if !lacking.is_empty() {
                 anyhow::ensure!(

@@ -6,7 +6,7 @@ use super::findings::some_of;
 use super::login::ProgramLogin;
 use super::online::{self, Ending, ImportSource, OnlineImport};
 use super::options::{ImportArgs, read_passwords};
-use super::plan::{ImportPlan, MAINTENANCE, plan};
+use super::plan::{ImportPlan, MAINTENANCE, PlannedDatabase, plan};
 use super::programs::{ClientPrograms, until_signal};
 use super::reader::{with_named_reader, with_reader};
 use super::target::{TargetFacts, TargetServer};
@@ -161,6 +161,12 @@ async fn examine(
         passwords.entry(source.user.clone()).or_insert(password.clone());
     }
     let mut plan = plan(source, facts, &args.choices, &passwords);
+    let fills_own = |one: &PlannedDatabase| one.name == MAINTENANCE && one.source.schema.has_objects();
+    if args.choices.offline && programs.major < to && plan.databases.iter().any(fills_own) {
+        let text = format!("its objects are compared with the target's, which needs pg_dump {to}");
+        let remedy = format!("install the client programs of PostgreSQL {to}, or give --rename postgres=NEW");
+        plan.findings.add(Obstacle, "database postgres", text, remedy);
+    }
     if !args.choices.offline {
         online::find_obstacles(&programs, login, &mut plan, false).await.context("the source")?;
     }

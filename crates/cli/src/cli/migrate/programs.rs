@@ -35,7 +35,10 @@ pub struct ProgramArgs {
 }
 
 /// The client programs of one major version.
-pub struct ClientPrograms(PathBuf);
+pub struct ClientPrograms {
+    pub major: u32,
+    directory: PathBuf,
+}
 
 /// What a running program reports.
 pub enum ProgramEvent<'a> {
@@ -55,8 +58,8 @@ impl ProgramArgs {
         }
         let found =
             BTreeMap::from_iter(directories.into_iter().filter_map(|path| Some((major_in(&path)?, path))));
-        let fitting = found.range(majors.clone()).next_back().map(|(_, path)| ClientPrograms(path.clone()));
-        fitting.with_context(|| {
+        let fitting = found.into_iter().rfind(|(major, _)| majors.contains(major));
+        fitting.map(|(major, directory)| ClientPrograms { major, directory }).with_context(|| {
             let wanted = match majors.into_inner() {
                 (_, u32::MAX) => String::new(),
                 (low, high) if low == high => format!(" {low}"),
@@ -146,7 +149,7 @@ pub async fn run(
 
 impl ClientPrograms {
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.0.join(program));
+        let mut command = Command::new(self.directory.join(program));
         // Its messages are read here, and a dump is in its database's encoding.
         command.env("LC_ALL", "C").env_remove("LANGUAGE").env_remove("PGCLIENTENCODING");
         command
