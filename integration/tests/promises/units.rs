@@ -176,10 +176,10 @@ fn each_migration_takes_effect_once_whatever_is_killed() {
             let (passwords, mut kills, mut primaries) = (example.folder.join("passwords.csv"), 0, 0);
             let apply = format!("apply --passwords {}", passwords.display());
             let (admin, names) = (cluster.admin().await?, ["shop-acme", "shop-bakery", "shop-cycles"]);
-            // The limit kills the command.
             loop {
-                match example.run_within(&apply, Duration::from_millis(random.random_range(50..2_000))).await
-                {
+                // The limit kills the command. It grows, so that a slow machine also gets through a whole run.
+                let limit = Duration::from_millis(random.random_range(50..2_000 + 50 * kills));
+                match example.run_within(&apply, limit).await {
                     Ok(output) if output.success => break,
                     Ok(output) => anyhow::bail!("a run has failed by itself: {output:?}"),
                     Err(error) => ensure!(error.is::<tokio::time::error::Elapsed>(), error),
