@@ -3,6 +3,7 @@
 use crate::driver::{self, ProgramOutput};
 use crate::{Cluster, binaries, wait};
 use anyhow::{Context, ensure};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -22,6 +23,18 @@ pub const MIGRATION_STEPS: [&str; 9] = [
     "cutover: copying the rest",
     "cutover: opening the copies",
 ];
+
+/// The client programs that upgrade a database of the system's PostgreSQL to `major`. They are that major's, unless its
+/// minor release predates the column option `pg_attver` and the system's has it: the command then asks for the source's.
+pub fn client_programs_for(major: u32) -> anyhow::Result<PathBuf> {
+    let later = binaries::postgres_major(major)?;
+    let system = binaries::postgres("postgres")?.canonicalize()?.parent().context("a directory")?.to_owned();
+    let has_option = |programs: &Path| {
+        std::fs::read(programs.join("pg_dump"))
+            .map(|program| String::from_utf8_lossy(&program).contains("pg_attver"))
+    };
+    Ok(if has_option(&system)? && !has_option(&later)? { system } else { later })
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpgradeHook {

@@ -12,8 +12,8 @@ use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{RegionPair, SETTLE_LIMIT, with_regions};
 use quorate_integration::stream::{self, LedgerStream};
-use quorate_integration::upgrade::MIGRATION_STEPS;
-use quorate_integration::{Cluster, ClusterOptions, Endpoint, backups, binaries, ledger, with_cluster};
+use quorate_integration::upgrade::{MIGRATION_STEPS, client_programs_for};
+use quorate_integration::{Cluster, ClusterOptions, Endpoint, backups, ledger, with_cluster};
 use std::time::Duration;
 
 /// Creates `demo.NAME`. Returns its ports, and the command that upgrades it.
@@ -27,7 +27,7 @@ async fn database_of_15(cluster: &Cluster, name: &str) -> anyhow::Result<(Vec<En
     psql(&ports[0].url(), UNFOLLOWED).await?;
     Ok((
         ports,
-        format!("upgrade-database demo.{name} --to 18 --pg-bin {}", binaries::postgres_major(18)?.display()),
+        format!("upgrade-database demo.{name} --to 18 --pg-bin {}", client_programs_for(18)?.display()),
     ))
 }
 

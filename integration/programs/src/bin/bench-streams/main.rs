@@ -7,6 +7,7 @@ use quorate_integration::gaps::{Acknowledged, Distribution};
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::stream::{self, LedgerStream};
+use quorate_integration::upgrade::client_programs_for;
 use quorate_integration::{
     Cluster, ClusterOptions, Endpoint, Ledger, binaries, document, driver, harness, nemesis, scratch,
 };
@@ -97,9 +98,9 @@ async fn failovers(
     Ok([pauses(&verdict.acks), pauses(&arrivals)])
 }
 
-async fn upgrade(cluster: &Cluster, ports: &[Endpoint], programs: &Path) -> anyhow::Result<Duration> {
+async fn upgrade(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<Duration> {
     let ledger = Ledger::begin(LedgerPlan::over(ports, 4).without_readers()).await?;
-    let line = format!("upgrade-database {DATABASE} --to 18 --pg-bin {}", programs.display());
+    let line = format!("upgrade-database {DATABASE} --to 18 --pg-bin {}", client_programs_for(18)?.display());
     let output = driver::quorate(cluster.nodes()[0].admin, &line, LIMIT).await?;
     ensure!(output.success, "{output:?}");
     ledger.progress(100, HEAL_LIMIT).await?;
@@ -110,7 +111,7 @@ async fn upgrade(cluster: &Cluster, ports: &[Endpoint], programs: &Path) -> anyh
 async fn run(args: Args) -> anyhow::Result<()> {
     let (began, disk, programs) =
         (Instant::now(), Path::new(scratch::ON_DISK), binaries::postgres_major(18)?);
-    let options = ClusterOptions { nodes: 3, pg_bin: Some(programs.clone()), ..ClusterOptions::default() };
+    let options = ClusterOptions { nodes: 3, pg_bin: Some(programs), ..ClusterOptions::default() };
     let cluster = Cluster::start_in(disk, options).await?;
     cluster.admin().await?.run_operation(&format!("CREATE DATABASE {DATABASE} MAJOR 15"), HEAL_LIMIT).await?;
     let plain = wal_bytes(&PlainCluster::start_in(disk, &[]).await?.endpoint()).await?;
@@ -134,7 +135,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let [writers, consumer] = pauses.map(|pauses| {
         format!("{:.2} / {:.2} s", pauses.quantile(0.5).as_secs_f64(), pauses.max().as_secs_f64())
     });
-    let cutover = upgrade(&cluster, &ports, &programs).await?.as_secs_f64();
+    let cutover = upgrade(&cluster, &ports).await?.as_secs_f64();
     cluster.stop().await?;
 
     let report = format!(
