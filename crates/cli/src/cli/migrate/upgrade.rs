@@ -75,7 +75,9 @@ pub async fn upgrade_database(args: UpgradeDatabaseArgs) -> anyhow::Result<()> {
         "it is PostgreSQL {from} already; hint: UNDO RESTORE DATABASE takes an upgrade back"
     );
     let facts = server.facts(args.to.filter(|_| !args.abort)).await?;
-    let programs = args.work.programs.find(from..=args.to.unwrap_or(u32::MAX))?;
+    // An abort, or a command that is repeated after the cutover, dumps nothing.
+    let to = args.to.filter(|to| *to > from && !args.abort);
+    let programs = args.work.programs.find(to.map_or(0..=u32::MAX, |to| from..=to))?;
     let work = async |login: &ProgramLogin| {
         // The first login to a server's own database creates it.
         let login = &login.to(if args.check { name } else { MAINTENANCE });
