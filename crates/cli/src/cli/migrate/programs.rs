@@ -21,11 +21,11 @@ use tokio::signal::unix::{SignalKind, signal};
 pub const ERROR_LINES: usize = 12;
 /// Between lines of progress, where there is no terminal for a bar.
 const LINE_INTERVAL: Duration = Duration::from_secs(15);
-/// Whatever defaults the login has.
+/// Whatever defaults the login has. `set_config` of a computed name would end the session at a switchover.
 pub const PLAIN_SESSION: &str = "SET statement_timeout = 0; SET lock_timeout = 0; SET search_path = ''; \
     SET idle_in_transaction_session_timeout = 0; SET client_min_messages = warning; \
-    SELECT count(set_config(name, '0', false)) AS lifted FROM pg_settings \
-    WHERE name IN ('transaction_timeout', 'idle_session_timeout') \\gset\n";
+    SELECT format('SET %I = 0', name) FROM pg_settings \
+    WHERE name IN ('transaction_timeout', 'idle_session_timeout') \\gexec\n";
 
 #[derive(Args)]
 pub struct ProgramArgs {
@@ -223,5 +223,19 @@ pub async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> a
         _ = interrupt.recv() => Err(anyhow!("interrupted")),
         _ = terminate.recv() => Err(anyhow!("terminated")),
         outcome = work => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proxy::sql::{Catalog, Effects, analyse};
+
+    /// An upgrade causes a switchover itself, when it turns `logical` on.
+    #[test]
+    fn a_plain_session_can_move_to_another_primary() {
+        let (statements, _) = PLAIN_SESSION.rsplit_once('\\').unwrap();
+        let effects = analyse(statements.as_bytes(), Some(&Catalog::default())).effects;
+        assert!(!effects.has(Effects::ANY_SETTING), "{effects:?}");
     }
 }
