@@ -41,10 +41,11 @@ pub async fn run(cluster: &Cluster, line: &str, step: &str, victim: Victim<'_>) 
     command.env("QUORATE_URL", AdminClient::endpoint(cluster.nodes()[0].admin).url());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stderr.take().context("no output")?).lines();
-    let (mut last, mut has_struck) = (String::new(), false);
+    let (mut printed, mut last, mut has_struck) = (String::new(), String::new(), false);
     while let Some(line) =
         tokio::time::timeout(LIMIT, lines.next_line()).await.with_context(|| format!("after {last}"))??
     {
+        printed += &format!("\n{line}");
         last = line;
         if !has_struck && last.contains(step) {
             has_struck = true;
@@ -62,6 +63,6 @@ pub async fn run(cluster: &Cluster, line: &str, step: &str, victim: Victim<'_>) 
         }
     }
     child.kill().await.ok();
-    ensure!(has_struck, "it has ended before the step: {last}");
+    ensure!(has_struck, "it has ended before the step:{printed}");
     Ok(last)
 }
