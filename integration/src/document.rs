@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Overwrites `path` with `tables`, below a line with the date, the hardware and the versions.
+/// Overwrites `path` with `tables`, below a line with the date, the commit, the hardware and the versions.
 pub fn write(path: &Path, tables: &str, other_versions: &str, took: Duration) -> anyhow::Result<()> {
     let text = format!("{}\n\n{}\n", machine(other_versions, took), tables.trim());
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
@@ -15,12 +15,21 @@ pub fn write(path: &Path, tables: &str, other_versions: &str, took: Duration) ->
 fn machine(other_versions: &str, took: Duration) -> String {
     let version = binaries::postgres("postgres").map(|p| output_of(Command::new(p).arg("--version")));
     format!(
-        "{}; {}; {}; {other_versions}. The run took {} minutes.",
+        "{}; commit {}; {}; {}; {other_versions}. The run took {} minutes.",
         output_of(Command::new("date").arg("+%Y-%m-%d")),
+        commit(),
         hardware(),
         version.unwrap_or_default(),
         took.as_secs() / 60,
     )
+}
+
+/// The checkout's commit. Results of earlier runs and edits of the manual do not count as changes.
+pub fn commit() -> String {
+    let git =
+        |line: &str| output_of(Command::new("git").args(line.split(' ')).current_dir(binaries::sources()));
+    let changes = git("status --porcelain --untracked-files=no -- :/ :/!*.md :/!integration/benchmarks");
+    git("rev-parse --short HEAD") + if changes.is_empty() { "" } else { ", with changes" }
 }
 
 /// This machine's processors, memory and kernel.

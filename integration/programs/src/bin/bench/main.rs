@@ -78,9 +78,6 @@ fn main() -> anyhow::Result<()> {
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let (mut work, mut failovers) = (work_report::WorkReport::default(), FailoverReport::default());
-    // Before the first part's tables make the tree differ from the commit.
-    let commit =
-        document::output_of(Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]));
     if args.work.seconds > 0 {
         let began = Instant::now();
         with_contenders(&args, async |all| {
@@ -90,7 +87,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         })
         .await?;
         println!("{work}");
-        record(&args, "work", &work.to_string(), &work.chart(), &commit, began)?;
+        record(&args, "work", &work.to_string(), &work.chart(), began)?;
     }
     if args.rounds > 0 || args.switchovers > 0 {
         let began = Instant::now();
@@ -103,7 +100,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         let beside = fail_over_patroni(&settings, &args, &mut failovers).await;
         println!("{failovers}");
         beside?;
-        record(&args, "failover", &failovers.to_string(), &failovers.chart(), &commit, began)?;
+        record(&args, "failover", &failovers.to_string(), &failovers.chart(), began)?;
     }
     if let Some(path) = &args.json {
         let all = serde_json::json!({ "work": work, "failovers": failovers });
@@ -154,12 +151,11 @@ fn record(
     part: &str,
     tables: &str,
     chart: &chart::BarChart,
-    commit: &str,
     began: Instant,
 ) -> anyhow::Result<()> {
     let Some(directory) = &args.record else { return Ok(()) };
     let patroni = document::output_of(Command::new(binaries::patroni()?.join("patroni")).arg("--version"));
-    let versions = format!("Quorate at {commit}; {patroni}; {}", proxies::versions());
+    let versions = format!("{patroni}; {}", proxies::versions());
     std::fs::create_dir_all(directory)?;
     let path = directory.join(part);
     document::write(&path.with_extension("md"), tables, &versions, began.elapsed())?;

@@ -113,12 +113,17 @@ impl WorkReport {
         table
     }
 
+    /// Of an earlier Quorate it shows only the mean.
     pub fn chart(&self) -> BarChart {
+        let mut groups = self.ratios(1);
+        if let Some((base, _)) = self.samples.first().and_then(|samples| samples.sides.get(2)) {
+            groups.extend(self.ratios(2).pop().map(|(_, means)| (format!("mean of {base}"), means)));
+        }
         BarChart {
             title: "Throughput as a share of Patroni's with PgBouncer and HAProxy (more is better)",
             axis: Axis::Ratio,
             series: self.setups(),
-            groups: self.ratios(1),
+            groups,
         }
     }
 }

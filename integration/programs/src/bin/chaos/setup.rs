@@ -20,9 +20,6 @@ pub fn report_directory() -> anyhow::Result<PathBuf> {
 
 pub fn describe() -> anyhow::Result<BTreeMap<&'static str, String>> {
     let daemon = binaries::quorate()?;
-    let git =
-        |arguments: &[&str]| output_of(Command::new("git").args(arguments).current_dir(binaries::sources()));
-    let changes = git(&["status", "--porcelain", "--untracked-files=no"]);
     let hash = output_of(Command::new("sha256sum").arg(&daemon));
     let build = if unsafe_build::has_switch(&daemon)? {
         "debug: the daemon has assertions, and the switch of the controls"
@@ -33,7 +30,7 @@ pub fn describe() -> anyhow::Result<BTreeMap<&'static str, String>> {
     Ok(BTreeMap::from([
         ("began", output_of(Command::new("date").args(["-u", "+%Y-%m-%d %H:%M UTC"]))),
         ("build", build.to_owned()),
-        ("commit", git(&["rev-parse", "HEAD"]) + if changes.is_empty() { "" } else { ", with changes" }),
+        ("commit", document::commit()),
         ("daemon", format!("{version}, SHA-256 {}", hash.split(' ').next().unwrap_or_default())),
         ("machine", document::hardware()),
     ]))
