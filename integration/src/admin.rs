@@ -5,9 +5,9 @@ use crate::sql::{Endpoint, TestSession, error_text};
 use crate::wait;
 use anyhow::{Context, bail, ensure};
 use quorate_model::Lsn;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio_postgres::SimpleQueryMessage;
 
 const REPORT_LIMIT: Duration = Duration::from_secs(10);
@@ -181,6 +181,25 @@ impl AdminClient {
             _ => None,
         });
         Ok(rows.collect())
+    }
+
+    /// The sum of a column of `SHOW USAGE SERVER demo`, once every node has recorded its part. The month may have ended
+    /// during the test.
+    pub async fn usage(&self, column: &str) -> anyhow::Result<f64> {
+        let (now, hour) = (SystemTime::now(), Duration::from_secs(3_600));
+        let month = |time| humantime::format_rfc3339(time).to_string()[..7].to_owned();
+        let months = BTreeSet::from([now - 24 * hour, now + hour].map(month));
+        wait::until("the usage of every node", 6 * REPORT_LIMIT, async || {
+            let mut sum = 0.0;
+            for month in &months {
+                for row in self.rows(&format!("SHOW USAGE SERVER demo MONTH '{month}'")).await? {
+                    sum += row.number::<f64>(column)?.context("NULL")?;
+                }
+            }
+            let mut notices = self.session.take_notices().into_iter();
+            Ok(notices.find(|notice| notice.message().contains("usage is missing")).map_or(Ok(sum), Err))
+        })
+        .await
     }
 
     /// Waits until the statement returns a row whose columns contain these texts.

@@ -71,7 +71,7 @@ pub fn start(parts: GovernorParts, stop: &CancellationToken) -> Arc<UsageMeter> 
     let board =
         Arc::new(Board::new(parts.node, &parts.config, machine::millicores(&parts.config), &parts.gates));
     let shares = shares::open(&board);
-    let meter = Arc::new(UsageMeter::new(Arc::clone(&board), parts.map.clone()));
+    let meter = Arc::new(UsageMeter::new(Arc::clone(&board), parts.map.clone(), parts.agent.clone()));
     exchange::serve(&parts.peers, &board, &meter);
     let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };
     // The first sessions must find their limits.

@@ -3,9 +3,10 @@
 use super::board::Board;
 use quorate_clock::unix_ms;
 use quorate_model::usage::{Day, ServerUsage, UsageBatch, UsageCounter};
-use quorate_model::{Command, DatabaseId, Feature, ReplicaId, ServerId};
+use quorate_model::{Command, DatabaseId, Feature, PartitionMap, ReplicaId, ServerId};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::SessionControl;
+use quorate_reconfig_agent::agent::Agent;
 use quorate_throttle::Resource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -20,6 +21,7 @@ const RECORD_EVERY: Duration = Duration::from_secs(60);
 pub struct UsageMeter {
     board: Arc<Board>,
     map: MapHandle,
+    agent: Agent,
     sessions: OnceLock<SessionControl>,
     samples: parking_lot::Mutex<UsageSamples>,
     /// A batch whose outcome is unknown is sent again as it is.
@@ -29,6 +31,8 @@ pub struct UsageMeter {
 #[derive(Default)]
 struct UsageSamples {
     at: Option<Instant>,
+    /// The map of the last sample, which knows the servers of databases that were dropped since.
+    map: Option<Arc<PartitionMap>>,
     /// The last values of the counters that only grow. Those of clients belong to no replica.
     totals: BTreeMap<(DatabaseId, Option<ReplicaId>, UsageCounter), u64>,
     pending: BTreeMap<(Day, ServerId), ServerUsage>,
@@ -37,9 +41,9 @@ struct UsageSamples {
 }
 
 impl UsageMeter {
-    pub(super) fn new(board: Arc<Board>, map: MapHandle) -> UsageMeter {
+    pub(super) fn new(board: Arc<Board>, map: MapHandle, agent: Agent) -> UsageMeter {
         let (sessions, samples, unconfirmed) = Default::default();
-        UsageMeter { board, map, sessions, samples, unconfirmed }
+        UsageMeter { board, map, agent, sessions, samples, unconfirmed }
     }
 
     /// The proxy starts after the governor.
@@ -65,22 +69,22 @@ impl UsageMeter {
 
     fn sample(&self) {
         use UsageCounter::*;
-        let (map, day, mut samples) = (self.map.last_known(), Day::of(unix_ms()), self.samples.lock());
+        // The map is read under the lock, so that no sample has an older one than the sample before.
+        let (mut samples, map, day) = (self.samples.lock(), self.map.last_known(), Day::of(unix_ms()));
         let now = Instant::now();
         let elapsed_ms = samples.at.replace(now).map_or(0, |at| (now - at).as_millis() as u64);
         let (mut totals, stored_ms) = (Vec::new(), if samples.is_cut_off { 0 } else { elapsed_ms });
         // A replica's counters outlast its time as the primary.
         let mut amounts = self.board.of_primaries(|tenant, usage| {
-            let counters = [(CpuMs, usage.cpu_ms), (WalBytes, usage.wal_bytes)];
-            totals.extend(
-                counters.map(|(counter, total)| ((tenant.database, Some(tenant.replica), counter), total)),
-            );
+            totals.push(((tenant.database, Some(tenant.replica), CpuMs), usage.cpu_ms));
             Some((
                 tenant.database,
                 StorageKbSeconds,
                 (usage.shown(Resource::DatabaseSize) >> 10) * stored_ms / 1_000,
             ))
         });
+        let written = self.agent.take_written_wal().into_iter();
+        amounts.extend(written.map(|(database, bytes)| (database, WalBytes, bytes)));
         let rested_here = map
             .databases
             .on_node(self.board.node)
@@ -111,8 +115,11 @@ impl UsageMeter {
                 })
             })
         });
+        let earlier = samples.map.replace(Arc::clone(&map));
         for (database, counter, amount) in amounts.into_iter().filter(|(.., amount)| *amount > 0) {
-            let Some(server) = map.databases.get(&database).and_then(|of| map.servers.get(&of.server)) else {
+            let mut maps = std::iter::once(&map).chain(&earlier);
+            let Some(server) = maps.find_map(|map| map.servers.get(&map.databases.get(&database)?.server))
+            else {
                 continue;
             };
             samples

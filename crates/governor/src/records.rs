@@ -34,13 +34,12 @@ impl Tenant {
     }
 }
 
-/// What a watcher has measured. The first four only grow.
+/// What a watcher has measured. The first three only grow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub grown_bytes: u64,
     pub read_bytes: u64,
     pub cpu_ms: u64,
-    pub wal_bytes: u64,
     /// The directory of the log has just grown; otherwise new log only recycles old.
     pub log_grows: bool,
     pub needed_log_bytes: u64,

@@ -8,6 +8,7 @@ mod machine;
 mod parallel;
 mod queue;
 pub mod quota;
+mod usage;
 
 use anyhow::Context;
 use quorate_integration::admin::AdminRow;
@@ -140,6 +141,26 @@ fn the_databases_of_a_server_share_its_budget_and_its_cpus() {
         let more = add_database(cluster, "demo", "more", "n1").await?;
         fairness::equal_shares(&tenant, &more).await.context("equal shares")?;
         budget::run(&tenant, &more).await
+    });
+}
+
+#[test]
+fn usage_has_the_wal_of_primaries_that_have_moved_or_gone() {
+    with_cluster(three_patient_nodes(&[]), async |cluster| {
+        usage::wal_is_counted(&Tenant::of(cluster).await?).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn usage_has_the_wal_of_a_handover() {
+    with_cluster(three_patient_nodes(&[("drain_ms", "10000")]), usage::handover_is_counted);
+}
+
+#[test]
+fn usage_has_the_wal_of_a_single_node() {
+    with_cluster(ClusterOptions { nodes: 1, ..three_patient_nodes(&[]) }, async |cluster| {
+        usage::lone_wal_is_counted(&cluster.admin().await?, &cluster.node("n1")?.app()).await
     });
 }
 

@@ -36,6 +36,7 @@ mod slots;
 mod tests;
 mod upkeep;
 mod wake_queue;
+mod written_wal;
 
 pub use building::Restorer;
 pub use disk::{DiskMonitor, MonitoredDirectory};
@@ -87,6 +88,7 @@ struct Inner {
     leader: watch::Receiver<Leader>,
     scrubs: scrub::ScrubTurns,
     sleepers: sleep::Sleepers,
+    written_wal: parking_lot::Mutex<written_wal::WrittenWal>,
     stop: CancellationToken,
     reconcilers: tokio_util::task::TaskTracker,
 }
@@ -123,6 +125,7 @@ impl Agent {
             leader,
             scrubs: Default::default(),
             sleepers: Default::default(),
+            written_wal: Default::default(),
             stop,
             reconcilers: tokio_util::task::TaskTracker::new(),
         }));

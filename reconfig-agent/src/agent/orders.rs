@@ -189,6 +189,8 @@ impl Agent {
         );
         slots.and(row).map_err(failed)?;
         self.lower_capacity(replica, was_primary).await.map_err(failed)?;
+        // The admission forgets the acknowledgements of the last term.
+        self.count_wal(replica.database);
         let since = {
             let mut state = replica.state();
             let since = state.lead(replica.id, epoch, was_primary)?;
@@ -352,6 +354,7 @@ impl Agent {
         };
         let lsn = lsn.map_err(failed)?;
         replica.state().check_leading(replica.id, epoch)?;
+        self.count_wal_from(replica, epoch.term(), lsn);
         Ok(OrderReply::Passed { lsn })
     }
 

@@ -460,6 +460,7 @@ impl Agent {
 
     /// Closes the replica's gate and tunnels.
     pub(super) async fn end_service(&self, replica: &Arc<LocalReplica>, why: &str) {
+        self.count_wal(replica.database);
         {
             let mut state = replica.state();
             if state.leading.take().is_some() {

@@ -61,21 +61,13 @@ impl BackendWatch {
             if self.stepped.take().is_some() {
                 self.cpu = CpuMeter::default();
                 watched.report(|usage| {
-                    let Usage { grown_bytes, read_bytes, cpu_ms, wal_bytes, postmaster, .. } = *usage;
+                    let Usage { grown_bytes, read_bytes, cpu_ms, postmaster, .. } = *usage;
                     let shown = usage
                         .shown
                         .get_key_value(&Resource::DatabaseSize)
                         .map(|(size, bytes)| (*size, *bytes));
                     let shown = shown.into_iter().collect();
-                    *usage = Usage {
-                        grown_bytes,
-                        read_bytes,
-                        cpu_ms,
-                        wal_bytes,
-                        postmaster,
-                        shown,
-                        ..Usage::default()
-                    };
+                    *usage = Usage { grown_bytes, read_bytes, cpu_ms, postmaster, shown, ..Usage::default() };
                 });
             }
             return PACE;
@@ -188,8 +180,7 @@ impl BackendWatch {
             });
         }
         watched.report(|usage| {
-            (usage.cpu_ms, usage.read_bytes, usage.wal_bytes) =
-                (usage.cpu_ms + cpu.spent_ms, usage.read_bytes + read, usage.wal_bytes + log);
+            (usage.cpu_ms, usage.read_bytes) = (usage.cpu_ms + cpu.spent_ms, usage.read_bytes + read);
             (usage.busy, usage.runnable, usage.helpers) = (cpu.busy, cpu.runnable, cpu.helpers);
             usage.have_worked = cpu.have_worked;
             usage.session_millicores = per_second(cpu.sessions_ms);

@@ -175,14 +175,16 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         leave.run_until_cancelled(health::follow(operator.as_ref(), &readiness)).await;
         tracing::info!(node = config.name, "stopping");
         readiness.send_replace(Readiness::Stopping);
-        let record_usage = async {
+        let record_usage = async || {
             let parts = operator.serving.get()?;
             tokio::time::timeout(USAGE_DEADLINE, parts.usage.record()).await.ok()
         };
         tokio::join!(
             hand_over(&operator, Duration::from_secs(config.timings.handover_s), &stop),
-            record_usage
+            record_usage()
         );
+        // Clients have written during the handover. The first record is for nodes that all stop at once.
+        stop.run_until_cancelled(record_usage()).await;
     }
     stop.cancel();
     app.finish().await;

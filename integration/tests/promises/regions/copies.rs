@@ -84,11 +84,7 @@ fn roles_settings_and_databases_follow_and_a_drill_disturbs_nobody() {
         regions.settle(West).await?;
         for (column, admin) in [("geo_seed_bytes", &east), ("geo_wal_bytes", &east), ("geo_wal_bytes", &west)]
         {
-            let usage = admin.rows("SHOW USAGE").await?;
-            ensure!(
-                usage.iter().any(|row| row.number::<u64>(column).is_ok_and(|bytes| bytes > Some(0))),
-                "{usage:?}"
-            );
+            ensure!(admin.usage(column).await? > 0.0, "no {column}");
         }
 
         west.rows("DROP DATABASE demo.orders").await?;

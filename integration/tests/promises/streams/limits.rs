@@ -242,8 +242,7 @@ fn decoding_counts_towards_the_servers_budget() {
         };
         let cpu_s = async || {
             tokio::time::sleep(Duration::from_secs(3)).await;
-            let rows = admin.rows("SHOW USAGE SERVER demo").await?;
-            anyhow::Ok(rows.iter().filter_map(|row| row.number::<f64>("cpu_s").ok()?).sum::<f64>())
+            admin.usage("cpu_s").await
         };
         let read = backlog("large", 1_000_000).await?;
         let (earlier, before) = (cpu_s().await?, cpu_s().await?);

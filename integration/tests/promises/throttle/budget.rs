@@ -225,13 +225,16 @@ impl<'a> Server<'a> {
     }
 
     async fn daily_usage(&self) -> anyhow::Result<()> {
-        let rows = self.tenant.admin.rows("SHOW USAGE SERVER demo").await?;
-        let sum = |column| rows.iter().filter_map(|row| row.number::<f64>(column).ok()?).sum::<f64>();
-        ensure!(sum("cpu_s") > 0.5 && sum("session_hours") > 0.0 && sum("transactions") > 200.0, "{rows:?}");
-        ensure!(
-            (25.0..100.0).contains(&(sum("wal_bytes") / MB)) && sum("bytes_received") > 14_000.0,
-            "{rows:?}"
-        );
+        for (column, above, below) in [
+            ("cpu_s", 0.5, f64::MAX),
+            ("session_hours", 0.0, f64::MAX),
+            ("transactions", 200.0, f64::MAX),
+            ("wal_bytes", 25.0 * MB, 100.0 * MB),
+            ("bytes_received", 14_000.0, f64::MAX),
+        ] {
+            let used = self.tenant.admin.usage(column).await?;
+            ensure!(above < used && used < below, "{column} is {used}");
+        }
         Ok(())
     }
 }

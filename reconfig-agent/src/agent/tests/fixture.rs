@@ -561,6 +561,7 @@ impl World {
         let agent = Agent(Arc::new(Inner {
             scrubs: Default::default(),
             sleepers: Default::default(),
+            written_wal: Default::default(),
             restorer: Default::default(),
             seeder: Default::default(),
             region_confirmed_until: Default::default(),
