@@ -163,7 +163,7 @@ bench-failover: ## only the failovers of that (N=30: so many of each kind, witho
 
 bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
-	$(CARGO) build $(RELEASE_BUILD) --bins
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-proxy
 	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
 
 bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to integration/benchmarks (T=10: seconds a run, only shown)
