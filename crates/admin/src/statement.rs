@@ -4,6 +4,7 @@ use super::context::AdminContext;
 use super::fleet;
 use super::permission::Permission;
 use super::result::{Column, StatementResult};
+use futures::future::BoxFuture;
 use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
 use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, SqlError};
@@ -18,7 +19,6 @@ pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Begins the warning of a result that no majority has confirmed.
 pub const STALE_MAP: &str = "no leader could be reached";
 
-#[async_trait::async_trait]
 pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.
     fn columns(&self) -> &'static [Column] {
@@ -30,7 +30,34 @@ pub trait AdminStatement: Debug + Send + Sync {
         of_spec
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError>;
+    fn run(
+        &self,
+        session: &StatementContext,
+    ) -> impl Future<Output = Result<StatementResult, SqlError>> + Send;
+}
+
+pub type SharedStatement = Arc<dyn DynStatement>;
+
+/// [`AdminStatement`] as a trait object. With the lifetime bounds of `async_trait`, the compiler would prove for each
+/// statement anew that the whole map is `Send`.
+pub trait DynStatement: Debug + Send + Sync {
+    fn columns(&self) -> &'static [Column];
+    fn permission(&self, of_spec: Permission, caller: &str) -> Permission;
+    fn run<'a>(&'a self, session: &'a StatementContext) -> BoxFuture<'a, Result<StatementResult, SqlError>>;
+}
+
+impl<S: AdminStatement> DynStatement for S {
+    fn columns(&self) -> &'static [Column] {
+        AdminStatement::columns(self)
+    }
+
+    fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
+        AdminStatement::permission(self, of_spec, caller)
+    }
+
+    fn run<'a>(&'a self, session: &'a StatementContext) -> BoxFuture<'a, Result<StatementResult, SqlError>> {
+        Box::pin(AdminStatement::run(self, session))
+    }
 }
 
 /// What a statement runs in. Only [`crate::execute`] makes one.

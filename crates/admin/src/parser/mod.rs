@@ -6,18 +6,17 @@ use crate::language::cursor::{TokenCursor, not_sql};
 use crate::language::lexer::{self, AdminToken, Lexeme};
 use crate::permission::Permission;
 use crate::result::Column;
-use crate::statement::AdminStatement;
+use crate::statement::SharedStatement;
 use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, driver_settings};
 use quorate_model::SqlError;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Statements per query.
 pub const MAX_STATEMENTS: usize = 64;
 
 #[derive(Clone, Debug)]
 pub struct ParsedStatement {
-    pub(crate) statement: Arc<dyn AdminStatement>,
+    pub(crate) statement: SharedStatement,
     of_spec: Permission,
     /// For the audit record.
     pub text: String,
@@ -74,7 +73,7 @@ fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<Pars
 fn parse_one(
     table: &[StatementSpec],
     mut cursor: TokenCursor<'_>,
-) -> Result<(Arc<dyn AdminStatement>, Permission), SqlError> {
+) -> Result<(SharedStatement, Permission), SqlError> {
     let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {

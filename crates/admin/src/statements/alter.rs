@@ -7,7 +7,7 @@ use crate::language::cursor::TokenCursor;
 use crate::language::setting::{SettingChanges, read_budget, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_model::capacity::new_revision;
 use quorate_model::parameters::{self, ParameterChanges};
 use quorate_model::settings::{
@@ -115,7 +115,7 @@ fn read(
     cursor: &mut TokenCursor<'_>,
     owner: OwnerName,
     others: &[&str],
-) -> Result<Arc<dyn AdminStatement>, SqlError> {
+) -> Result<SharedStatement, SqlError> {
     let (scope, is_reset) = (owner.scope().0, cursor.accept("RESET"));
     if !is_reset && !cursor.accept("SET") {
         return Err(cursor.unexpected(&[&["SET", "RESET"], others].concat()));
@@ -173,7 +173,6 @@ pub struct AlterSettings {
     pub is_all: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for AlterSettings {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (before, AlterSettings { owner: name, changes, parameters, is_all }) =

@@ -71,7 +71,6 @@ struct CreateApiToken {
     valid: Option<Duration>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateApiToken {
     fn columns(&self) -> &'static [Column] {
         CREATE_COLUMNS
@@ -108,7 +107,6 @@ async fn show_tokens(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
 #[derive(Debug)]
 struct DropApiToken(String);
 
-#[async_trait::async_trait]
 impl AdminStatement for DropApiToken {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         if !session.current_map().await?.api_tokens.contains_key(&self.0) {

@@ -21,7 +21,6 @@ struct CancelOperation {
     id: OperationId,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CancelOperation {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

@@ -32,7 +32,6 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct CheckCluster;
 
-#[async_trait::async_trait]
 impl AdminStatement for CheckCluster {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -34,7 +34,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct CheckDatabase(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for CheckDatabase {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

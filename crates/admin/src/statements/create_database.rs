@@ -42,7 +42,6 @@ struct CreateDatabase {
     key: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateDatabase {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

@@ -37,7 +37,6 @@ struct CreateServer {
     unit: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateServer {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let verifier = self.password.verifier(session).0;

@@ -5,7 +5,7 @@ use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_fleet::Layout;
 use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError, lookup};
@@ -45,7 +45,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const LONGEST_DEADLINE: Duration = Duration::from_secs(30 * 24 * 3_600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let name = cursor.name("the name of a node")?;
     let has_for = cursor.accept("FOR");
     let goal = match () {
@@ -102,7 +102,6 @@ struct CanStop {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CanStop {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
@@ -125,7 +124,6 @@ struct DrainNode {
     is_dry: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DrainNode {
     fn permission(&self, of_spec: Permission, _: &str) -> Permission {
         if self.is_dry { Permission::VIEWER } else { of_spec }
@@ -244,7 +242,6 @@ struct Undrain {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Undrain {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);

@@ -3,7 +3,7 @@
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub const DISCARD: StatementSpec =
 pub const DEALLOCATE: StatementSpec =
     StatementSpec::for_drivers(&["DEALLOCATE"], |cursor| ignore(cursor, "DEALLOCATE"));
 
-fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<SharedStatement, SqlError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
@@ -39,7 +39,6 @@ fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn Adm
 #[derive(Debug)]
 struct Ignored(&'static str);
 
-#[async_trait::async_trait]
 impl AdminStatement for Ignored {
     async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Done(self.0))
@@ -49,7 +48,6 @@ impl AdminStatement for Ignored {
 #[derive(Debug)]
 struct OtherTimeZone;
 
-#[async_trait::async_trait]
 impl AdminStatement for OtherTimeZone {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session
@@ -101,7 +99,7 @@ pub fn is_known(name: &str) -> bool {
 }
 
 /// Reads the name that follows `SHOW`.
-pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let mut name = cursor.name("a setting")?;
     if name == "transaction" {
         cursor.keyword("ISOLATION")?;
@@ -121,7 +119,6 @@ struct ShowSetting {
     value: &'static str,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowSetting {
     fn columns(&self) -> &'static [Column] {
         self.columns

@@ -29,7 +29,6 @@ struct DropDatabase {
     key: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DropDatabase {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

@@ -22,7 +22,6 @@ struct DropReplica {
     replica: ReplicaId,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DropReplica {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // The coordinator may change the record concurrently, so a conflict is retried.

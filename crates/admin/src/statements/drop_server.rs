@@ -22,7 +22,6 @@ struct DropServer {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DropServer {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

@@ -136,7 +136,6 @@ struct UndropDatabase {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for UndropDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let database = self.choice.find(&*session.current_map().await?)?[0];
@@ -156,7 +155,6 @@ impl AdminStatement for UndropDatabase {
 #[derive(Debug)]
 struct PurgeDatabase(DroppedChoice, bool);
 
-#[async_trait::async_trait]
 impl AdminStatement for PurgeDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

@@ -36,7 +36,6 @@ struct ExplainFailover {
     name: DatabaseName,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ExplainFailover {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

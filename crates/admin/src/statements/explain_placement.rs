@@ -29,7 +29,6 @@ struct ExplainPlacement {
     name: DatabaseName,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ExplainPlacement {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -26,7 +26,6 @@ struct Failpoint {
     action: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Failpoint {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.context.failpoint(&self.name, &self.action).map_err(SqlError::wrong_state)?;

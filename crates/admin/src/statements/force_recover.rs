@@ -40,7 +40,6 @@ struct ForceRecover {
     key: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ForceRecover {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

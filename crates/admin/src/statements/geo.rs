@@ -288,7 +288,6 @@ struct SwitchServers {
     only_checks: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for SwitchServers {
     fn columns(&self) -> &'static [Column] {
         SWITCH_COLUMNS
@@ -341,7 +340,6 @@ impl AdminStatement for SwitchServers {
 #[derive(Debug)]
 struct ForceFailover(ServerChoice);
 
-#[async_trait::async_trait]
 impl AdminStatement for ForceFailover {
     fn columns(&self) -> &'static [Column] {
         FORCE_COLUMNS
@@ -371,7 +369,6 @@ struct DrillDatabase {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DrillDatabase {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

@@ -158,7 +158,6 @@ struct CreateImport {
     options: BTreeMap<String, String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateImport {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
@@ -224,7 +223,6 @@ struct PrepareCutover {
     freeze_s: Option<u64>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for PrepareCutover {
     fn columns(&self) -> &'static [Column] {
         ATTEMPT_COLUMNS
@@ -267,7 +265,6 @@ struct EndCutover {
     attempt: Option<u64>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for EndCutover {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

@@ -49,7 +49,6 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct GrantLogin(String);
 
-#[async_trait::async_trait]
 impl AdminStatement for GrantLogin {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
@@ -74,7 +73,6 @@ impl AdminStatement for GrantLogin {
 #[derive(Debug)]
 struct RevokeLogin(String);
 
-#[async_trait::async_trait]
 impl AdminStatement for RevokeLogin {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         if !sessions::control(session)?.revoke_login(&self.0) {

@@ -80,7 +80,7 @@ mod wait_operation;
 use super::language::cursor::TokenCursor;
 use super::language::lexer::lex;
 use super::result::Column;
-use super::statement::AdminStatement;
+use super::statement::SharedStatement;
 use crate::permission::Permission;
 use quorate_model::SqlError;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ pub struct StatementSpec {
     pub parse: Parse,
 }
 
-type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>;
+type Parse = fn(&mut TokenCursor<'_>) -> Result<SharedStatement, SqlError>;
 
 impl StatementSpec {
     /// The columns of its example.

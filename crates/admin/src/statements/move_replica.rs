@@ -32,7 +32,6 @@ struct MoveReplica {
     key: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for MoveReplica {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

@@ -51,7 +51,6 @@ pub fn read_major(cursor: &mut TokenCursor<'_>) -> Result<u32, SqlError> {
 #[derive(Debug)]
 struct ShowOffers(String, Option<u32>);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowOffers {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -70,7 +70,6 @@ enum OperatorChange {
     Drop(String),
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for OperatorChange {
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
         let is_own_password = matches!(self, Self::Alter(name, None, Some(_)) if name == caller);

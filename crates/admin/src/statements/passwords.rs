@@ -52,7 +52,6 @@ pub struct SetServerPassword {
     pub password: Password,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for SetServerPassword {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let server = &self.server;

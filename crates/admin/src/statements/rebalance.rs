@@ -6,7 +6,7 @@ use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::plan_outcome::{PlanOutcome, goal_of};
 use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_fleet::{Layout, PlanScope, StepDescription, StepProgress, plan};
 use quorate_model::disk::Size;
 use quorate_model::fleet::MAX_PLAN_STEPS;
@@ -66,7 +66,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A plan outlasts a change of the leader, but nobody waits for a majority that stays away.
 const LEADERLESS_LIMIT_MS: u64 = 30_000;
 
-fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let server = cursor.accept("SERVER").then(|| cursor.name("the name of a server")).transpose()?;
     let node =
         (server.is_none() && cursor.accept("NODE")).then(|| cursor.name("the name of a node")).transpose()?;
@@ -99,7 +99,6 @@ struct Rebalance {
     is_dry: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Rebalance {
     fn permission(&self, of_spec: Permission, _: &str) -> Permission {
         if self.is_dry { Permission::VIEWER } else { of_spec }
@@ -183,7 +182,6 @@ async fn show_plan(session: &StatementContext) -> Result<Vec<ResultRow>, SqlErro
 #[derive(Debug)]
 struct WaitRebalance;
 
-#[async_trait::async_trait]
 impl AdminStatement for WaitRebalance {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let mut map = session.current_map().await?;
@@ -223,7 +221,6 @@ impl AdminStatement for WaitRebalance {
 #[derive(Debug)]
 struct CancelRebalance;
 
-#[async_trait::async_trait]
 impl AdminStatement for CancelRebalance {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

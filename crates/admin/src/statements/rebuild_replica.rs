@@ -30,7 +30,6 @@ struct RebuildReplica {
     node: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RebuildReplica {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (reports, map) = (session.context.reports_by_node().await, session.current_map().await?);

@@ -22,7 +22,6 @@ struct Reconnect {
     name: DatabaseName,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Reconnect {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;

@@ -42,7 +42,6 @@ struct RecoverCluster {
     without: BTreeSet<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RecoverCluster {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -7,7 +7,6 @@ use quorate_model::{Command, DatabaseName, SqlError, lookup};
 #[derive(Debug)]
 pub struct RefreshCollation(pub DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for RefreshCollation {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);

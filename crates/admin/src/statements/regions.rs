@@ -4,7 +4,7 @@ use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, JoinToken, REGION_PREFIX, parse_validity};
 use quorate_geo::RegionProbe;
@@ -47,7 +47,7 @@ const COLUMNS: &[Column] = &[
     text("detail", "Why it is not connected, and what to do."),
 ];
 
-fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let name = cursor.name("the name of the other region")?;
     if cursor.accept("TOKEN") {
         // No error repeats it.
@@ -72,7 +72,6 @@ struct InviteRegion {
     valid: Option<Duration>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for InviteRegion {
     fn columns(&self) -> &'static [Column] {
         TOKEN_COLUMNS
@@ -104,7 +103,6 @@ impl std::fmt::Debug for PairRegion {
     }
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for PairRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.current_map().await?.require(Some(Feature::Regions), "CREATE REGION")?;
@@ -116,7 +114,6 @@ impl AdminStatement for PairRegion {
 #[derive(Debug)]
 struct DropRegion(String);
 
-#[async_trait::async_trait]
 impl AdminStatement for DropRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

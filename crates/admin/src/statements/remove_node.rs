@@ -46,7 +46,6 @@ struct RemoveNode {
     waits: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RemoveNode {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
@@ -111,7 +110,6 @@ struct CancelRemoval {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CancelRemoval {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

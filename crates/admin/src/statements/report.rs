@@ -13,7 +13,6 @@ pub struct ShowRows {
     pub rows: fn(&StatementContext) -> PendingRows<'_>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowRows {
     fn columns(&self) -> &'static [Column] {
         self.columns

@@ -34,7 +34,6 @@ const CA_COLUMNS: &[Column] = &[text("certificate", "That of the new CA, as PEM.
 #[derive(Debug)]
 struct RotateKey;
 
-#[async_trait::async_trait]
 impl AdminStatement for RotateKey {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.context.rotate(Rotation::ClusterKey, &session.notices).await?;
@@ -47,7 +46,6 @@ struct RotateCa {
     only_prepares: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RotateCa {
     fn columns(&self) -> &'static [Column] {
         CA_COLUMNS

@@ -4,13 +4,13 @@ use super::StatementSpec;
 use crate::language::cursor::{TokenCursor, not_sql};
 use crate::language::lexer::AdminToken;
 use crate::result::{Column, ResultValue, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec::for_drivers(&["SELECT"], parse);
 
-fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let not_sql = not_sql(cursor.at());
     let chosen = match cursor.peek().map(|l| &l.token) {
         Some(AdminToken::Number(number)) => Select::Value(INT, (*number).into()),
@@ -45,7 +45,6 @@ enum Select {
     User,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Select {
     fn columns(&self) -> &'static [Column] {
         match self {

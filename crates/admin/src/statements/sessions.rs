@@ -116,7 +116,6 @@ async fn warn_of_silent(session: &StatementContext, map: &PartitionMap, nodes: V
 #[derive(Debug)]
 struct ShowSessions(SessionChoice);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowSessions {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
@@ -176,7 +175,6 @@ fn row(
 #[derive(Debug)]
 struct KillSessions(SessionChoice);
 
-#[async_trait::async_trait]
 impl AdminStatement for KillSessions {
     fn columns(&self) -> &'static [Column] {
         KILL_COLUMNS

@@ -141,7 +141,6 @@ impl Scope {
 #[derive(Debug)]
 struct ShowAvailability(Scope);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowAvailability {
     fn columns(&self) -> &'static [Column] {
         AVAILABILITY_COLUMNS
@@ -199,7 +198,6 @@ fn month_row(
 #[derive(Debug)]
 struct ShowInterruptions(Scope);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowInterruptions {
     fn columns(&self) -> &'static [Column] {
         INTERRUPTION_COLUMNS

@@ -25,7 +25,6 @@ const HELP_WIDTH: usize = 53;
 #[derive(Debug)]
 pub struct ShowHelp(pub &'static [StatementSpec]);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowHelp {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -33,7 +33,6 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct ShowHistory(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowHistory {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

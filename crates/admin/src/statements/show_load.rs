@@ -91,7 +91,6 @@ async fn show_load(session: &StatementContext) -> Result<Vec<ResultRow>, SqlErro
 #[derive(Debug)]
 struct ShowActivity;
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowActivity {
     fn columns(&self) -> &'static [Column] {
         ACTIVITY_COLUMNS

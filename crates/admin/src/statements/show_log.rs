@@ -5,7 +5,7 @@ use crate::inspection::{Inspected, Inspection};
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use futures::StreamExt;
 use quorate_model::{DatabaseName, NodeId, PartitionMap, ReplicaId, SqlError, lookup};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ const DEFAULT_LINES: usize = 100;
 const MAX_LINES: usize = 10_000;
 const NODES_AT_ONCE: usize = 16;
 
-fn parse_log(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse_log(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let database = cursor.accept("OF").then(|| cursor.database()).transpose()?;
     let node = cursor.accept("NODE").then(|| cursor.name("the name of a node")).transpose()?;
     let lines = cursor.accept("LINES").then(|| cursor.text_or_number("a number of lines")).transpose()?;
@@ -61,7 +61,6 @@ struct ShowLog {
     lines: usize,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowLog {
     fn columns(&self) -> &'static [Column] {
         LOG_COLUMNS
@@ -137,7 +136,6 @@ fn silence(map: &PartitionMap, node: NodeId) -> String {
     format!("{} does not answer", map.name_of(node))
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowFiles {
     fn columns(&self) -> &'static [Column] {
         FILE_COLUMNS

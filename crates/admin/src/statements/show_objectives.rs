@@ -43,7 +43,6 @@ struct ShowObjectives {
     of_tiers: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowObjectives {
     fn columns(&self) -> &'static [Column] {
         if self.of_tiers { TIER_COLUMNS } else { OBJECTIVE_COLUMNS }

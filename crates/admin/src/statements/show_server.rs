@@ -67,7 +67,6 @@ fn listed(names: impl Iterator<Item = String>) -> ResultValue {
     Some(Vec::from_iter(BTreeSet::from_iter(names)).join(", ")).filter(|names| !names.is_empty()).into()
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowServer {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -57,7 +57,6 @@ struct ShowSettings {
     only: Option<SettingGroup>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowSettings {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

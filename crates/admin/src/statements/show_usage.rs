@@ -62,7 +62,6 @@ fn row(day: Day, server: ServerId, usage: &ServerUsage) -> ResultRow {
     row
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowUsage {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

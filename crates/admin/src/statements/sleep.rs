@@ -40,7 +40,6 @@ async fn set_due(session: &StatementContext, database: &Database, due: String) -
 #[derive(Debug)]
 struct SleepDatabase(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for SleepDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, mut maps) = (session.current_map().await?, session.context.map_watch());
@@ -83,7 +82,6 @@ impl AdminStatement for SleepDatabase {
 #[derive(Debug)]
 struct WakeDatabase(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for WakeDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (mut maps, until) = (session.context.map_watch(), Instant::now() + PATIENCE);

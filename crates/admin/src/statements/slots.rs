@@ -123,7 +123,6 @@ struct DropSlot {
     database: DatabaseName,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DropSlot {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;

@@ -38,7 +38,6 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct GrantSuperuser(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for GrantSuperuser {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

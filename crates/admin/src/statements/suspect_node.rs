@@ -21,7 +21,6 @@ struct SuspectNode {
     name: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for SuspectNode {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let node = lookup::node(&session.context.map(), &self.name)?.id;

@@ -60,7 +60,6 @@ struct Switchover {
     key: Option<String>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Switchover {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS

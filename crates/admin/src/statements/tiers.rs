@@ -49,7 +49,6 @@ struct CreateTier {
     parameters: ParameterChanges,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateTier {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
@@ -73,7 +72,6 @@ impl AdminStatement for CreateTier {
 #[derive(Debug)]
 struct DropTier(String);
 
-#[async_trait::async_trait]
 impl AdminStatement for DropTier {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.propose(Command::DropTier(self.0.clone())).await?;

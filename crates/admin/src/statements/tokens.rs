@@ -4,7 +4,7 @@ use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, parse_validity};
 use quorate_model::roster::token_id;
@@ -47,7 +47,7 @@ const SHOW_COLUMNS: &[Column] = &[
     text("created_by", "The login that made it, or init."),
 ];
 
-fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let valid = match cursor.accept("VALID") {
         true => cursor.text("a time in quotes, as in '24h'")?,
         false => DEFAULT_VALIDITY.to_owned(),
@@ -67,7 +67,6 @@ struct CreateToken {
     uses: Option<u32>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreateToken {
     fn columns(&self) -> &'static [Column] {
         CREATE_COLUMNS
@@ -99,7 +98,6 @@ struct DropToken {
     id: String,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for DropToken {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;

@@ -4,7 +4,7 @@
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::result::StatementResult;
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_model::SqlError;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub const ABORT: StatementSpec =
     StatementSpec::for_drivers(&["ABORT"], |cursor| word(cursor, StatementResult::End("ROLLBACK")));
 
 /// Ignores transaction modes such as `ISOLATION LEVEL`.
-fn word(cursor: &mut TokenCursor<'_>, answer: StatementResult) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn word(cursor: &mut TokenCursor<'_>, answer: StatementResult) -> Result<SharedStatement, SqlError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
@@ -32,7 +32,6 @@ fn word(cursor: &mut TokenCursor<'_>, answer: StatementResult) -> Result<Arc<dyn
 #[derive(Debug)]
 struct TransactionControl(StatementResult);
 
-#[async_trait::async_trait]
 impl AdminStatement for TransactionControl {
     async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(self.0.clone())

@@ -100,7 +100,6 @@ fn set_on(map: &PartitionMap, owner: SettingOwner<'_>) -> Vec<(String, String)> 
     owner.scope().settings().filter_map(of_setting).chain(map.own_parameters(owner)).collect()
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowUnit {
     fn columns(&self) -> &'static [Column] {
         OF_ONE

@@ -86,7 +86,6 @@ enum UpgradeStep {
     Order { node: String, order: RestartRequest },
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for UpgradeStep {
     fn permission(&self, of_spec: Permission, _: &str) -> Permission {
         // An upgrade repeats these every few seconds.

@@ -28,7 +28,6 @@ pub struct WaitOperation {
     pub id: OperationId,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for WaitOperation {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -32,7 +32,6 @@ struct Adopt {
     is_forced: bool,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for Adopt {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

@@ -90,7 +90,6 @@ fn unarchived(why: String) -> SqlError {
 #[derive(Debug)]
 struct RunErrand(DatabaseName, RequestedJobKind);
 
-#[async_trait::async_trait]
 impl AdminStatement for RunErrand {
     fn columns(&self) -> &'static [Column] {
         if self.1 == RequestedJobKind::Base { BASE_COLUMNS } else { PROOF_COLUMNS }
@@ -178,7 +177,6 @@ struct CreatePoint {
     database: DatabaseName,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for CreatePoint {
     fn columns(&self) -> &'static [Column] {
         POINT_COLUMNS

@@ -5,7 +5,7 @@ mod syntax;
 use super::restored_settings;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
-use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, SharedStatement, StatementContext};
 use crate::statements::alter::OwnerName;
 use crate::statements::{StatementSpec, set_aside};
 use quorate_archive::planner::RestoreTarget;
@@ -89,7 +89,7 @@ const EXPLAIN_COLUMNS: &[Column] = &[
 /// Starts, the first barrier, and the entries of the map.
 const FIXED_S: f64 = 2.0;
 
-pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> Arc<dyn AdminStatement> {
+pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> SharedStatement {
     let (origin, goal, point) =
         (RestoreOrigin::Named, RestoreGoal::Recovery, RestorePoint::At(RestoreTarget::Latest));
     Arc::new(RunRestore(RestoreRequest {
@@ -125,7 +125,6 @@ pub(super) async fn prepare(
 #[derive(Debug)]
 struct RunRestore(RestoreRequest);
 
-#[async_trait::async_trait]
 impl AdminStatement for RunRestore {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
@@ -174,7 +173,6 @@ impl AdminStatement for RunRestore {
 #[derive(Debug)]
 struct ExplainRestore(RestoreRequest);
 
-#[async_trait::async_trait]
 impl AdminStatement for ExplainRestore {
     fn permission(&self, of_spec: Permission, _: &str) -> Permission {
         // The node would take its credentials to any address.
@@ -219,7 +217,6 @@ impl AdminStatement for ExplainRestore {
 #[derive(Debug)]
 struct UndoRestore(DatabaseName);
 
-#[async_trait::async_trait]
 impl AdminStatement for UndoRestore {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (super::source::current(session).await?.0, &self.0);

@@ -6,7 +6,7 @@ use super::{restore, restored_settings};
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::statements::StatementSpec;
 use crate::statements::alter::OwnerName;
 use crate::statements::wait_operation::WaitOperation;
@@ -57,7 +57,7 @@ const COLUMNS: &[Column] = &[
 
 const RESTORES_AT_ONCE: usize = 4;
 
-fn read(cursor: &mut TokenCursor<'_>, server: Option<String>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn read(cursor: &mut TokenCursor<'_>, server: Option<String>) -> Result<SharedStatement, SqlError> {
     let mut point = cursor.accept("AS").then(|| read_point(cursor)).transpose()?;
     cursor.keyword("FROM")?;
     let mut archive = read_foreign(cursor)?;
@@ -92,7 +92,6 @@ fn row(archive: &StoredArchive, outcome: &str, detail: Option<String>) -> Result
     ]
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RestoreAll {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

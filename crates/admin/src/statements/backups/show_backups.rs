@@ -49,7 +49,6 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug)]
 struct ShowBackups(Option<DatabaseName>);
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowBackups {
     fn columns(&self) -> &'static [Column] {
         COLUMNS

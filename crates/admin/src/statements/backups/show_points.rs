@@ -66,7 +66,6 @@ struct ShowPoints {
     foreign: Option<ForeignArchive>,
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for ShowPoints {
     fn permission(&self, of_spec: Permission, _: &str) -> Permission {
         // The node would take its credentials to any address.

@@ -5,7 +5,7 @@ use crate::language::cursor::TokenCursor;
 use crate::language::lexer::AdminToken;
 use crate::permission::Permission;
 use crate::result::StatementResult;
-use crate::statement::{AdminStatement, StatementContext};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::statements::StatementSpec;
 use quorate_model::{DatabaseId, DatabaseName, SqlError, lookup};
 use quorate_proxy::SessionControl;
@@ -55,7 +55,7 @@ struct RunPoolCommand {
     name: Option<DatabaseName>,
 }
 
-fn parse(cursor: &mut TokenCursor<'_>, order: PoolCommand) -> Result<Arc<dyn AdminStatement>, SqlError> {
+fn parse(cursor: &mut TokenCursor<'_>, order: PoolCommand) -> Result<SharedStatement, SqlError> {
     let name = match cursor.peek().map(|lexeme| &lexeme.token) {
         None => None,
         // To PgBouncer's tools, the name that SHOW DATABASES gives is one word.
@@ -70,7 +70,6 @@ fn parse(cursor: &mut TokenCursor<'_>, order: PoolCommand) -> Result<Arc<dyn Adm
     Ok(Arc::new(RunPoolCommand { order, name }))
 }
 
-#[async_trait::async_trait]
 impl AdminStatement for RunPoolCommand {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (control, map) = (session_control(session)?, session.context.map());
