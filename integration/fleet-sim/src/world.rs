@@ -20,6 +20,8 @@ use tokio::sync::oneshot;
 const STEP: Duration = Duration::from_millis(1);
 /// No wait of a scenario is longer.
 const PATIENCE: Duration = Duration::from_secs(600);
+/// Modelled nodes report without waiting for answers, so the backlog of a saturated leader would fill the memory.
+const LONGEST_STEP: Duration = Duration::from_secs(5);
 
 /// What happens at a node.
 enum AtNode {
@@ -236,6 +238,10 @@ impl FleetWorld {
         self.tally.computing += took;
         self.tally.longest_step = self.tally.longest_step.max(took);
         if self.charges {
+            ensure!(
+                took < LONGEST_STEP,
+                "the leader cannot keep up on this processor: a step took {took:.1?}; hint: --databases 10000"
+            );
             self.now += took;
         }
         self.follow_map(&before);
