@@ -60,15 +60,41 @@ impl LongCommand {
     /// Waits for its end after a fault. Returns its error, if it has failed in an orderly way.
     pub async fn failure_after(mut self, interruption: &Interruption<'_>) -> anyhow::Result<Option<String>> {
         let ((status, ended), said) = (self.end().await?, self.said());
-        let has_struck = interruption.note_end(ended);
         if status.success() {
+            interruption.note_success(ended);
             return Ok(None);
         }
-        ensure!(has_struck, "the command had failed before the fault:\n{said}");
+        ensure!(interruption.may_have_caused(ended), "the command had failed before the fault:\n{said}");
         let error = said.lines().rfind(|line| line.starts_with("error"));
         let error = error.filter(|_| status.code().is_some_and(|code| ORDERLY_FAILURES.contains(&code)));
         Ok(Some(
             error.with_context(|| format!("after it {}, {status}:\n{said}", interruption.told))?.to_owned(),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    /// Runs a script beside a fault that begins after `lead`, and is verified a minute later. Returns the script's error,
+    /// and whether the fault counts as late.
+    async fn judge(script: &str, lead: Duration) -> anyhow::Result<(Option<String>, bool)> {
+        let (began, is_late) = (SystemTime::now() + lead, Cell::new(false));
+        let between = began..began + Duration::from_secs(60);
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        let interruption = Interruption { between, told: String::new(), is_late: &is_late };
+        Ok((LongCommand::start(command)?.failure_after(&interruption).await?, is_late.get()))
+    }
+
+    #[tokio::test]
+    async fn a_command_may_fail_of_a_fault_before_that_is_verified() {
+        let fails = "echo error: lost; exit 5";
+        assert_eq!(judge(fails, Duration::ZERO).await.unwrap(), (Some("error: lost".to_owned()), false));
+        assert_eq!(judge("true", Duration::ZERO).await.unwrap(), (None, true));
+        let refusal = judge(fails, Duration::from_secs(3600)).await.unwrap_err().to_string();
+        assert!(refusal.contains("before the fault"), "{refusal}");
     }
 }

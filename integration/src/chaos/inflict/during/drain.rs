@@ -30,7 +30,7 @@ impl Strike<'_> {
         let last_step = self.until("SHOW OPERATIONS", |rows| {
             Ok(rows.iter().filter(|row| !earlier.contains(row)).flat_map(|row| time_in(row, "updated")).max())
         });
-        interruption.note_end(last_step.await?);
+        interruption.note_success(last_step.await?);
         self.until(
             "SHOW REPLICAS",
             |rows| Ok((!rows.iter().any(|row| has(row, "node", node))).then_some(())),

@@ -17,6 +17,7 @@ use crate::ledger::LedgerPlan;
 use crate::{AdminClient, Endpoint, Ledger, wait};
 use anyhow::{Context, ensure};
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 /// The copy of even an empty database then takes longer than a fault needs to strike.
@@ -28,16 +29,20 @@ const SCRATCH_PACE: Duration = Duration::from_millis(40);
 
 /// A fault that has struck and was undone.
 struct Interruption<'a> {
-    at: SystemTime,
+    /// It struck at some time in between: verifying a kill takes longer than a client needs to notice it.
+    between: Range<SystemTime>,
     told: String,
     is_late: &'a Cell<bool>,
 }
 
 impl Interruption<'_> {
-    /// For an operation that had begun before the fault. Returns whether the fault has struck before its end.
-    fn note_end(&self, end: SystemTime) -> bool {
-        self.is_late.set(self.at >= end);
-        !self.is_late.get()
+    /// For an operation that had begun before the fault, and has succeeded.
+    fn note_success(&self, end: SystemTime) {
+        self.is_late.set(end <= self.between.end);
+    }
+
+    fn may_have_caused(&self, failure: SystemTime) -> bool {
+        self.between.start < failure
     }
 }
 
@@ -50,12 +55,13 @@ impl Strike<'_> {
     ) -> anyhow::Result<Interruption<'_>> {
         let part = self.fault.parts.first().context("no part")?;
         let victims = part.victims(focus);
+        let began = SystemTime::now();
         let active = ActiveFault::begin(self.cluster, part, &victims).await?;
-        let at = SystemTime::now() - active.since.elapsed();
+        let between = began..SystemTime::now() - active.since.elapsed();
         self.hold(active.since, part.hold, spares_quorum(&victims))
             .await
             .with_context(|| active.told.clone())?;
-        Ok(Interruption { at, told: active.end().await?, is_late: &self.is_late })
+        Ok(Interruption { between, told: active.end().await?, is_late: &self.is_late })
     }
 
     async fn admin(&self) -> anyhow::Result<AdminClient> {

@@ -40,9 +40,11 @@ impl Strike<'_> {
 
         let mut told = format!("{} while {node} restored a database", interruption.told);
         let row = self.ended(&operation).await.with_context(|| told.clone())?;
-        let has_struck = interruption.note_end(time_in(&row, "updated")?);
-        if !has(&row, "state", "done") {
-            ensure!(has_struck, "the restore had failed before the fault: {row:?}");
+        let end = time_in(&row, "updated")?;
+        if has(&row, "state", "done") {
+            interruption.note_success(end);
+        } else {
+            ensure!(interruption.may_have_caused(end), "the restore had failed before the fault: {row:?}");
             told += &format!(", which was repeated after \"{}\"", row.text("error")?);
             self.settle().await?;
             self.operate(&restore).await.with_context(|| told.clone())?;
