@@ -14,8 +14,9 @@ use std::time::Duration;
 pub const SETTLING: Duration = Duration::from_secs(3);
 /// Connections between nodes are opened on demand, and kept.
 const SPARE_DESCRIPTORS: u64 = 40;
-/// The allocator keeps some of what a daemon needed in its busiest role.
-const SPARE_MEMORY_PERCENT: u64 = 50;
+/// For each daemon. A new cluster has yet to fill its bounded histories, such as Raft's log, and the allocator keeps
+/// pages that are partly used. Together they add about 15 MiB in 300 faults.
+const SPARE_MEMORY_KIB: u64 = 20 << 10;
 
 /// Prints `RssAnon` in KiB, the descriptors and the age in seconds of the process `$pid`.
 const MEASURE: &str = r#"
@@ -59,7 +60,7 @@ pub fn sums(daemons: &[DaemonFootprint]) -> [u64; 2] {
 /// The highest [`sums`] that count as unchanged.
 pub fn limits(start: &[DaemonFootprint]) -> [u64; 2] {
     let [memory, descriptors] = sums(start);
-    [memory + memory * SPARE_MEMORY_PERCENT / 100, descriptors + SPARE_DESCRIPTORS]
+    [memory + SPARE_MEMORY_KIB * start.len() as u64, descriptors + SPARE_DESCRIPTORS]
 }
 
 pub fn leaks(start: &[DaemonFootprint], end: &[DaemonFootprint]) -> Vec<String> {
@@ -89,11 +90,19 @@ mod tests {
     }
 
     #[test]
+    fn small_daemons_may_fill_their_histories() {
+        let five = |mib: u64| vec![parse("n1", &format!("{} 70 30", mib << 10)).unwrap(); 5];
+        assert_eq!(leaks(&five(13), &five(29)), [""; 0]);
+        assert_eq!(leaks(&five(13), &five(34)).len(), 1);
+        assert_eq!(leaks(&five(100), &five(121)).len(), 1);
+    }
+
+    #[test]
     fn planted_leaks_of_a_real_process_are_caught() {
         assert_eq!(leaks_of("for _ in {1..50}; do exec {file}</dev/null {file}<&-; done"), [""; 0]);
         let files = leaks_of("for _ in {1..50}; do exec {file}</dev/null; done");
         assert!(files.len() == 1 && files[0].contains("descriptors"), "{files:?}");
-        let memory = leaks_of("printf -v kept %4000000s ''");
+        let memory = leaks_of("printf -v kept %24000000s ''");
         assert!(memory.len() == 1 && memory[0].contains("memory"), "{memory:?}");
     }
 }
