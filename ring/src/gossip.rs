@@ -44,10 +44,10 @@ pub struct RingIdentity {
 impl Identity for RingIdentity {
     type Addr = NodeId;
 
-    /// The step doubles, so a node whose wall clock was set back overtakes its former incarnation within a
-    /// few dozen renewals.
+    /// The step doubles at first, so a node whose wall clock was set back overtakes its former incarnation within a
+    /// few dozen renewals. It then stays small, because foca stops for good when an incarnation cannot grow.
     fn renew(&self) -> Option<Self> {
-        let step = 1_u64 << (30 + u32::from(self.renewals).min(32));
+        let step = if self.renewals < 32 { 1_u64 << (30 + self.renewals) } else { 1 };
         Some(RingIdentity {
             node: self.node,
             incarnation: self.incarnation.saturating_add(step),
@@ -350,6 +350,24 @@ mod tests {
         net.run(5_000);
         assert_eq!(net.members(1), [2, 3]);
         assert_eq!(net.members(2), [1, 3]);
+    }
+
+    #[test]
+    fn a_node_returns_however_often_it_was_declared_down() {
+        let mut net = Net::new(3);
+        net.run(1_500);
+        for pause in 1..=60 {
+            let paused = net.nodes.remove_entry(&NodeId(2));
+            net.run(15_000);
+            assert_eq!(net.members(1), [3]);
+            net.nodes.extend(paused);
+            net.run(5_000);
+            assert_eq!(net.members(1), [2, 3], "after pause {pause}");
+        }
+        let ids = net.nodes.keys().copied().collect();
+        net.nodes.insert(NodeId(2), Gossip::new(net.now, NodeId(2), &ids, net.now, 99));
+        net.run(20_000);
+        assert_eq!((net.members(1), net.members(2)), (vec![2, 3], vec![1, 3]));
     }
 
     #[test]
