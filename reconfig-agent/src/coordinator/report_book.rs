@@ -57,10 +57,11 @@ impl ReportBook {
 
     /// Returns whether the report's database needs a decision because of it.
     pub fn record(&mut self, map: &PartitionMap, report: ReplicaReport, at_ms: u64) -> bool {
-        let is_asleep = map.databases.get(&report.database).is_some_and(Database::is_asleep);
-        if is_asleep && !matches!(report.run, RunState::Failed(_)) {
-            return false;
-        }
+        // Most reports repeat the last one, and must not cost a lookup in a large map.
+        let is_of_sleeper = |report: &ReplicaReport| {
+            !matches!(report.run, RunState::Failed(_))
+                && map.databases.get(&report.database).is_some_and(Database::is_asleep)
+        };
         // No decision reads the paths, and keeping them costs more than all the rest.
         let report = ReplicaReport { data_directory: String::new(), socket: String::new(), ..report };
         let is_well = report.run == RunState::Running;
@@ -69,6 +70,9 @@ impl ReportBook {
             _ => None,
         };
         let Some(known) = self.latest.get_mut(&report.replica) else {
+            if is_of_sleeper(&report) {
+                return false;
+            }
             // A new leader hears of all replicas at once, and must get to those in trouble first.
             let serves = is_well && (open_term.is_some() || report.streaming.is_some());
             let unhealthy_since_ms = (!is_well).then_some(at_ms);
@@ -78,7 +82,7 @@ impl ReportBook {
         };
         let differs = is_news(&known.report, &report);
         // Placement needs the last report from before the drop, not reports about the deletion.
-        if (differs || !is_well) && is_dropped(map, &report) {
+        if (differs || !is_well) && (is_dropped(map, &report) || is_of_sleeper(&report)) {
             return false;
         }
         let unhealthy_since_ms = (!is_well).then(|| known.unhealthy_since_ms.unwrap_or(at_ms));
