@@ -194,6 +194,8 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     async fn fence(&self, database: DatabaseId) {
         self.cut_all(database).await;
     }
+    /// Drops the state of a database that has left this node, unless another replica of it is served here by now.
+    fn forget(&self, _database: DatabaseId) {}
     /// How far each replica has acknowledged the WAL to the primary here, in the current term.
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         BTreeMap::new()

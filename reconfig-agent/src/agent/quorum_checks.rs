@@ -76,20 +76,30 @@ impl Agent {
         let epoch = epoch.term();
         let until = Instant::now() + limit;
         let is_there = || self.quorum_end(database, epoch) >= Some(lsn);
-        if is_there() {
-            return true;
-        }
-        let mut waiting: FuturesUnordered<_> = self
-            .voters(database, epoch)
-            .into_keys()
-            .map(|voter| self.0.upstreams.flushed(database, voter, lsn, limit))
-            .collect();
-        while let Ok(Some(_)) = tokio::time::timeout_at(until, waiting.next()).await {
+        let mut map = self.0.watch.clone();
+        loop {
+            map.mark_unchanged();
             if is_there() {
                 return true;
             }
+            if !self.leads(database, epoch) {
+                return false;
+            }
+            let mut flushes: FuturesUnordered<_> = self
+                .voters(database, epoch)
+                .into_keys()
+                .map(|voter| self.0.upstreams.flushed(database, voter, lsn, limit))
+                .collect();
+            while !is_there() {
+                tokio::select! {
+                    biased;
+                    () = tokio::time::sleep_until(until) => return is_there(),
+                    Some(_) = flushes.next() => {}
+                    // While voters change, no quorum counts until this node's map has the new ones.
+                    Ok(()) = map.changed() => break,
+                }
+            }
         }
-        is_there()
     }
 
     /// How far a quorum has acknowledged the WAL. `None` unless this node leads that term; a lone primary has no limit.

@@ -486,6 +486,8 @@ impl Agent {
         tracing::info!(database = %replica.database, replica = %replica.id, is_kept, "dropped from the map");
         let _changing = replica.changing.lock().await;
         self.end_service(replica, "the database was dropped").await;
+        self.count_wal(replica.database);
+        self.0.upstreams.forget(replica.database);
         if is_kept {
             replica.instance.stop(StopMode::Fast, STOP_DEADLINE).await?;
         } else {

@@ -223,6 +223,10 @@ impl PrimaryTunnels for Upstreams {
         Upstreams::fence(self, database).await;
     }
 
+    fn forget(&self, database: DatabaseId) {
+        Upstreams::forget(self, database);
+    }
+
     fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         Upstreams::flushes(self, database).into_iter().map(|(replica, flush)| (replica, flush.lsn)).collect()
     }

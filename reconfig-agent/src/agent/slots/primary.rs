@@ -15,10 +15,9 @@ use quorate_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 const QUORUM_LIMIT: Duration = Duration::from_secs(5);
-const QUORUM_PAUSE: Duration = Duration::from_millis(20);
 /// A standby that is silent for longer does not count as a copy.
 const HEARD_WITHIN: Duration = Duration::from_secs(30);
 /// A standby with less room loses its anchor, rather than a consumer its slot.
@@ -97,17 +96,7 @@ impl SlotRecorder {
         lose_inherited(&mut rows, inherited);
         self.rows = Some(rows.clone());
         let stored_at = self.store(&session, &rows).await?;
-        // While voters change, no quorum counts until this node's map has the new ones.
-        let reached = async {
-            while agent.leads(database.id, term) {
-                if agent.on_quorum(database.id, term, stored_at, QUORUM_LIMIT).await {
-                    return true;
-                }
-                sleep(QUORUM_PAUSE).await;
-            }
-            false
-        };
-        if !timeout(QUORUM_LIMIT, reached).await.unwrap_or(false) {
+        if !agent.on_quorum(database.id, term, stored_at, QUORUM_LIMIT).await {
             return Err("the record of its slots has not reached a quorum".into());
         }
         self.bury(agent, &session, (map, database), &survey).await?;

@@ -289,6 +289,7 @@ impl ReplicaInstance for FakeInstance {
 /// Both ends of the tunnel: nothing passes.
 #[derive(Default)]
 pub struct Tunnel {
+    pub flushes: Mutex<BTreeMap<ReplicaId, Lsn>>,
     deeds: CallLog,
     attached: AtomicUsize,
     route: Mutex<Option<Route>>,
@@ -344,6 +345,14 @@ impl PrimaryTunnels for Tunnel {
 
     async fn cut_all(&self, _: DatabaseId) {
         self.deeds.add("cut");
+    }
+
+    fn forget(&self, _: DatabaseId) {
+        self.flushes.lock().clear();
+    }
+
+    fn flushes(&self, _: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
+        self.flushes.lock().clone()
     }
 }
 

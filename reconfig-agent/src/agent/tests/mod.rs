@@ -10,7 +10,7 @@ use crate::decide::{OrderAction, OrderError};
 use crate::instance::PostmasterState;
 use fixture::{DATABASE, ME, OTHER, THIRD, World, epoch};
 use quorate_model::{
-    Configuration, Epoch, InstanceRole, NodeId, OperationState, Phase, Position, ReplicaId, RunState,
+    Configuration, Epoch, InstanceRole, Lsn, NodeId, OperationState, Phase, Position, ReplicaId, RunState,
     Timeline,
 };
 use std::time::{Duration, Instant};
@@ -358,6 +358,30 @@ async fn nobody_confirms_by_the_record_of_the_election() {
     assert!(world.agent.confirm(DATABASE, epoch(2)).await);
     world.update_record(|record| record.phase = Phase::Electing { coordinator: NodeId(1) });
     assert!(!world.agent.confirm(DATABASE, epoch(2)).await);
+}
+
+#[tokio::test]
+async fn a_wait_for_the_quorum_outlasts_a_map_that_lags() {
+    let world = World::leading();
+    *world.tunnel.flushes.lock() = [(OTHER, Lsn(9)), (THIRD, Lsn(9))].into();
+    world.update_record(|record| record.phase = Phase::Electing { coordinator: NodeId(1) });
+    let wait = |limit| Box::pin(world.agent.on_quorum(DATABASE, epoch(2), Lsn(9), limit));
+    assert!(!wait(Duration::from_millis(1)).await);
+    let mut waiting = wait(Duration::from_secs(60));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    world.update_record(|record| record.phase = Phase::Stable);
+    assert_eq!(futures::poll!(waiting), std::task::Poll::Ready(true));
+}
+
+#[tokio::test]
+async fn the_tunnels_forget_a_dropped_database_after_its_wal_is_counted() {
+    let world = World::leading();
+    world.agent.count_wal_from(&world.replica, epoch(2), Lsn(2));
+    world.tunnel.flushes.lock().insert(OTHER, Lsn(9));
+    world.update_record(|record| record.phase = Phase::Dropping);
+    world.look(None).await.unwrap().unwrap();
+    assert_eq!(world.agent.acknowledged(DATABASE), None);
+    assert_eq!(world.agent.take_written_wal(), [(DATABASE, 7)].into());
 }
 
 /// Stopping an instance exposes commits that still wait for their quorum.

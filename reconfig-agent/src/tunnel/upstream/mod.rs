@@ -21,6 +21,7 @@ use quorate_transport::{LocalStream, PeerStream, StreamHandler};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -35,6 +36,8 @@ pub(super) type RevocableUpstream = RevocableStream<ReplicationRelay<PeerStream,
 /// Every tunnel that ends at primaries of this node.
 pub struct Upstreams {
     served: Mutex<BTreeMap<DatabaseId, Served>>,
+    /// Numbers the streams of all databases, because a stream's guard can outlive its database's entry.
+    serial: AtomicU64,
     residence: Option<Residence>,
 }
 
@@ -50,7 +53,6 @@ struct Served {
     quorum: Arc<Quorum>,
     voting: Voting,
     streams: BTreeMap<u64, Stream>,
-    serial: u64,
 }
 
 /// The acknowledgements that a commit needs.
@@ -89,14 +91,18 @@ struct Admission {
 impl Upstreams {
     /// Admits nothing yet. Trusts each node to host the replica that it names.
     pub fn new() -> Arc<Upstreams> {
-        Arc::new(Upstreams { served: Mutex::default(), residence: None })
+        Arc::new(Upstreams { served: Mutex::default(), serial: AtomicU64::new(0), residence: None })
     }
 
     /// Like [`Upstreams::new`], but accepts a replica only from the node that `residence` returns.
     pub fn with_residence(
         residence: impl Fn(DatabaseId, ReplicaId) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Arc<Upstreams> {
-        Arc::new(Upstreams { served: Mutex::default(), residence: Some(Box::new(residence)) })
+        Arc::new(Upstreams {
+            served: Mutex::default(),
+            serial: AtomicU64::new(0),
+            residence: Some(Box::new(residence)),
+        })
     }
 
     /// Admits these replicas to the instance in `socket_dir` for this term, replacing the previous admission.
@@ -200,11 +206,14 @@ impl Upstreams {
         await_finished(closed).await;
     }
 
-    /// Like [`Upstreams::cut_all`], and drops the state of a database that has left this node.
-    pub async fn forget(&self, database: DatabaseId) {
-        self.cut_all(database).await;
-        if let Some(mut served) = self.served.lock().remove(&database) {
-            served.forget_standbys(|_| true);
+    /// Drops the state of a database that has left this node, unless it has been admitted since [`Upstreams::cut_all`].
+    pub fn forget(&self, database: DatabaseId) {
+        let mut served = self.served.lock();
+        if let Some(idle) =
+            served.get_mut(&database).filter(|s| s.admission.is_none() && s.streams.is_empty())
+        {
+            idle.forget_standbys(|_| true);
+            served.remove(&database);
         }
     }
 
@@ -271,12 +280,12 @@ impl Upstreams {
             purpose: hello.purpose,
             stream: revocable.clone(),
         };
-        served.serial += 1;
-        served.streams.insert(served.serial, stream);
+        let number = self.serial.fetch_add(1, Ordering::Relaxed);
+        served.streams.insert(number, stream);
         Ok(UpstreamGuard {
             upstreams: self,
             database: hello.database,
-            number: served.serial,
+            number,
             socket_dir,
             observer: Some(AckObserver::new(standby)),
             stream: revocable,
