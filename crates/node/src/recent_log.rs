@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 const MAX_BYTES: usize = 1 << 20;
 const MAX_LINE_BYTES: usize = 4 << 10;
+const CAPACITY: usize = MAX_BYTES + MAX_LINE_BYTES + 1;
 
 static RECENT: Mutex<RecentLog> = Mutex::new(RecentLog(VecDeque::new()));
 
@@ -14,6 +15,8 @@ struct RecentLog(VecDeque<u8>);
 impl RecentLog {
     fn keep(&mut self, line: &[u8]) {
         let line = line.trim_ascii_end();
+        // A ring buffer touches all of its capacity in time, so that must not double.
+        self.0.reserve_exact(CAPACITY - self.0.len());
         self.0.extend(line.iter().take(MAX_LINE_BYTES).chain(b"\n"));
         while self.0.len() > MAX_BYTES {
             let oldest = self.0.iter().position(|byte| *byte == b'\n').unwrap_or(0);
@@ -33,6 +36,13 @@ pub fn text() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_buffer_stays_near_its_limit() {
+        let mut log = RecentLog(VecDeque::new());
+        (0..2_000).for_each(|_| log.keep(&[b'x'; 1_000]));
+        assert_eq!(log.0.capacity(), CAPACITY);
+    }
 
     #[test]
     fn whole_old_lines_make_room() {
