@@ -106,9 +106,9 @@ fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and join
 
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to integration/benchmarks)
-	$(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --example thousand
+	$(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --bin sim-ring
 	$(CARGO_TARGET_DIR)/release/sim-fleet $(if $(RECORD),--document integration/benchmarks/fleet.md) $(ARGS)
-	$(CARGO_TARGET_DIR)/release/examples/thousand $(if $(RECORD),--document integration/benchmarks/ring.md)
+	$(CARGO_TARGET_DIR)/release/sim-ring $(if $(RECORD),--document integration/benchmarks/ring.md)
 
 fuzz: ## what clients may send, by fuzzing, each target from a fresh seed (T=60: seconds together)
 	@scripts/setup --build-only --fuzz

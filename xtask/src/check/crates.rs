@@ -48,7 +48,7 @@ const LAYERS: &[(&str, &str)] = &[
     // Runs the daemon's control plane in one process, on a simulated platform.
     ("sim", "clock model transport ring fleet partition-map reconfig-agent proxy control"),
     // Runs the daemon's coordinator and planner against modelled nodes.
-    ("fleet-sim", "model transport fleet reconfig-agent"),
+    ("fleet-sim", "model transport ring fleet reconfig-agent"),
     // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.
     ("integration", "model transport"),
     ("programs", "integration"),

@@ -37,7 +37,7 @@ fn main() -> std::io::Result<()> {
     let document = match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => None,
         [flag, path] if flag == "--document" => Some(path.clone()),
-        _ => return Err(std::io::Error::other("usage: thousand [--document FILE]")),
+        _ => return Err(std::io::Error::other("usage: sim-ring [--document FILE]")),
     };
     let columns = RINGS.map(|(size, all_relay)| measure(size, all_relay));
     let mut table = HEADING.to_owned();
