@@ -1,7 +1,8 @@
 //! Runs Docker's command line, and reads the state of a container.
 
-use crate::binaries;
+use crate::{binaries, wait};
 use anyhow::{Context, ensure};
+use futures::future::try_join_all;
 use serde_json::Value;
 use std::process::Stdio;
 use std::time::Duration;
@@ -44,9 +45,23 @@ pub async fn docker(arguments: &[&str]) -> anyhow::Result<String> {
     output(Command::new("docker").args(arguments), COMMAND_LIMIT).await
 }
 
-/// Runs one command, such as `pause`, for all these containers.
+/// Runs one command, such as `unpause`, for all these containers.
 pub async fn each(command: &str, containers: &[ContainerState]) -> anyhow::Result<String> {
     docker(&Vec::from_iter([command].into_iter().chain(containers.iter().map(|of| of.id.as_str())))).await
+}
+
+pub async fn pause(containers: &[ContainerState]) -> anyhow::Result<()> {
+    let one = async |id: &str| until_frozen(async || docker(&["pause", id]).await).await;
+    try_join_all(containers.iter().map(|container| one(&container.id))).await.map(drop)
+}
+
+/// With cgroup v1, runc waits only briefly for a busy container to freeze. It then thaws it and fails.
+async fn until_frozen(mut pause: impl AsyncFnMut() -> anyhow::Result<String>) -> anyhow::Result<String> {
+    let attempt = async || match pause().await {
+        Err(error) if error.to_string().contains("unable to freeze") => Err(error),
+        ended => Ok(Ok::<_, ()>(ended)),
+    };
+    wait::until("a frozen container", COMMAND_LIMIT, attempt).await?
 }
 
 pub async fn kill(containers: &[ContainerState]) -> anyhow::Result<()> {
@@ -103,5 +118,20 @@ fn state(container: &Value) -> ContainerState {
         started_at: text(&state["StartedAt"]),
         restarts: number(&container["RestartCount"]),
         address: network.map(|network| text(&network["IPAddress"])).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pause_outwaits_a_busy_container_and_no_other_error() {
+        let after = async |message: &'static str| {
+            let mut replies = vec![Ok(String::new()), Err(anyhow::anyhow!(message))];
+            until_frozen(async || replies.pop().unwrap()).await
+        };
+        assert!(after("OCI runtime pause failed: unable to freeze: unknown").await.is_ok());
+        assert!(after("Container 1bc5 is not running").await.is_err());
     }
 }

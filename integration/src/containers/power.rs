@@ -26,7 +26,7 @@ impl PowerCut {
     ) -> anyhow::Result<PowerCut> {
         let (rig, stamp) = (cluster.rig()?, rand::random::<[u8; 16]>());
         // A running node would see its disk fail, and hand over.
-        engine::each("pause", targets).await?;
+        engine::pause(targets).await?;
         let since = Instant::now();
         cut::silence(targets, all).await?;
         for target in targets {

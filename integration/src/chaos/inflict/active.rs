@@ -66,7 +66,7 @@ impl<'a> ActiveFault<'a> {
                 (Instant::now(), format!("killed {names}"), FaultUndo::Start)
             }
             PausePrimary | PauseOther => {
-                docker(&["pause", &target.id]).await?;
+                engine::pause(std::slice::from_ref(target)).await?;
                 let since = Instant::now();
                 ensure!(!cluster.is_live(&target.node, SILENCE).await, "the paused {names} answers");
                 (since, format!("paused {names}"), FaultUndo::Unpause)
