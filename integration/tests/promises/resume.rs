@@ -46,6 +46,10 @@ fn the_demo_locks_its_directory_and_keeps_changes() {
         let output = cluster.refused_demo(&cluster.demo_dir(), BEGIN_LIMIT).await?;
         ensure!(output.contains("runs here already") && output.contains("hint: "), "{output}");
         ensure!(json.exists(), "a refused demo took the first one's file");
+        let second = cluster.demo_dir().with_file_name("second");
+        let output = cluster.refused_demo(&second, BEGIN_LIMIT).await?;
+        ensure!(output.contains("hint: give another --base-port"), "{output}");
+        ensure!(!second.exists(), "a refused demo has tied its directory to ports that are taken");
         // Only under root does PostgreSQL run as another user, who cannot enter this directory.
         if rustix::process::geteuid().is_root() {
             let closed = tempfile::tempdir()?;

@@ -57,7 +57,6 @@ pub fn start_command(home: &Path) -> String {
 
 impl DemoLayout {
     pub fn prepare(directory: &Path, count: u16, base_port: u16, fresh: bool) -> anyhow::Result<DemoLayout> {
-        ensure!((1024..=65_000).contains(&base_port), "--base-port must be between 1024 and 65000");
         let mark = directory.join(MARK);
         let used = directory.is_dir() && fs::read_dir(directory)?.next().is_some();
         ensure!(
@@ -158,18 +157,29 @@ impl DemoLayout {
 
     /// Reports a port conflict before any node starts.
     pub fn check_ports(&self) -> anyhow::Result<()> {
-        for config in &self.nodes {
-            for (what, address) in config.listen.ports() {
-                if let Err(error) = TcpListener::bind(address) {
-                    bail!(
-                        "the {what} port {address} of {} cannot be opened: {error}; hint: give another --base-port",
-                        config.name
-                    );
-                }
+        check_ports(&self.nodes, "stop what uses it, or give another --dir and --base-port")
+    }
+}
+
+/// A directory keeps the ports that it was laid out with, so those of a new one are checked before that.
+pub fn check_base_port(directory: &Path, count: u16, base_port: u16) -> anyhow::Result<()> {
+    ensure!((1024..=65_000).contains(&base_port), "--base-port must be between 1024 and 65000");
+    if directory.join("n1/node.toml").exists() {
+        return Ok(());
+    }
+    let nodes: Vec<Config> = (1..=count).map(|i| node(directory, i, count, base_port)).collect();
+    check_ports(&nodes, "give another --base-port")
+}
+
+fn check_ports(nodes: &[Config], hint: &str) -> anyhow::Result<()> {
+    for config in nodes {
+        for (what, address) in config.listen.ports() {
+            if let Err(error) = TcpListener::bind(address) {
+                bail!("the {what} port {address} of {} cannot be opened: {error}; hint: {hint}", config.name);
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {

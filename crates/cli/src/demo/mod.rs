@@ -73,6 +73,9 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         1 => vec![(directory.clone(), options.base_port)],
         _ => regions::places(&directory, options.base_port),
     };
+    for (directory, port) in &places {
+        layout::check_base_port(directory, options.nodes, *port)?;
+    }
     let prepare = |(directory, port): &(PathBuf, u16)| {
         DemoLayout::prepare(directory, options.nodes, *port, options.fresh)
             .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))
