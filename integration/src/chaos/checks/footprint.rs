@@ -15,7 +15,7 @@ pub const SETTLING: Duration = Duration::from_secs(3);
 /// Connections between nodes are opened on demand, and kept.
 const SPARE_DESCRIPTORS: u64 = 40;
 /// For each daemon. A new cluster has yet to fill its bounded histories, such as Raft's log, and the allocator keeps
-/// pages that are partly used. Together they add about 15 MiB in 300 faults.
+/// pages that are partly used.
 const SPARE_MEMORY_KIB: u64 = 20 << 10;
 
 /// Prints `RssAnon` in KiB, the descriptors and the age in seconds of the process `$pid`.
