@@ -28,6 +28,8 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+/// A fault that spares a quorum may stop commits for this long, even on an overloaded machine.
+pub const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
 const WRITERS: usize = 10;
 /// Fifteen clients must leave two processors to five nodes.
 const PACE: Duration = Duration::from_millis(20);

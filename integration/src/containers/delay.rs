@@ -1,6 +1,8 @@
-//! Delays the packets between one container and the others, in both directions.
+//! Lengthens the round trip between one container and the others.
 //!
 //! Small kernels lack `tc netem`. So the packets wait in a [queue](super::packet_queue) until this process lets them pass.
+//! Only arriving packets wait. A queued outgoing packet still counts against its socket's limit (TCP small queues), which
+//! would cut each connection down to about two packets per delay.
 
 use super::{ContainerState, namespace, packet_queue};
 use crate::wait;
@@ -29,7 +31,7 @@ pub struct NetworkDelay {
 }
 
 impl NetworkDelay {
-    /// Also returns a measured round trip, which has taken twice the delay or more.
+    /// Also returns a measured round trip, which has taken the delay or more.
     pub async fn make(
         container: &ContainerState,
         peers: &[ContainerState],
@@ -43,29 +45,27 @@ impl NetworkDelay {
         let relay = tokio::spawn(relay(queue, delay, stopped));
         let made =
             NetworkDelay { container: container.clone(), peers: namespace::addresses(peers), stop, relay };
-        made.rules("--append").await?;
+        made.rule("--append").await?;
         let peer = peers.first().context("no peer")?;
         let taken =
             wait::until("a round trip", ANSWER_LIMIT, async || Ok(round_trip(container, peer).await)).await?;
-        ensure!(taken >= 2 * delay, "with {delay:?} each way, a round trip took {taken:?}");
+        ensure!(taken >= delay, "with a delay of {delay:?}, a round trip took {taken:?}");
         Ok((made, taken))
     }
 
     /// Returns the number of packets that were delayed.
     pub async fn end(self) -> anyhow::Result<u64> {
         if namespace::process(&self.container).is_ok() {
-            self.rules("--delete").await?;
+            self.rule("--delete").await?;
         }
         drop(self.stop);
         self.relay.await?
     }
 
-    async fn rules(&self, change: &str) -> anyhow::Result<()> {
-        for (chain, end) in [("INPUT", "--source"), ("OUTPUT", "--destination")] {
-            let rule = ["--wait", change, chain, end, &self.peers, "--jump", "NFQUEUE", "--queue-bypass"];
-            namespace::run(&self.container, "iptables", &rule).await?;
-        }
-        Ok(())
+    async fn rule(&self, change: &str) -> anyhow::Result<()> {
+        let rule =
+            ["--wait", change, "INPUT", "--source", &self.peers, "--jump", "NFQUEUE", "--queue-bypass"];
+        namespace::run(&self.container, "iptables", &rule).await.map(drop)
     }
 }
 

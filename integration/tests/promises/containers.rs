@@ -9,12 +9,12 @@ use quorate_integration::chaos::report::ChaosReport;
 use quorate_integration::chaos::{self, ChaosControl, ChaosKind, ChaosOptions};
 use quorate_integration::containers::engine::{self, docker};
 use quorate_integration::containers::{
-    ComposeCluster, ComposeRegions, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE,
+    ComposeCluster, ComposeRegions, EMPTY_VOLUME, HEAL_LIMIT, NODES, NetworkDelay, REPLACE_NODE, SPARE,
 };
 use quorate_integration::faults::FaultReport;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::regions::rounds;
-use quorate_integration::{Ledger, binaries, harness, size, wait};
+use quorate_integration::{DEMO_DATABASE, Ledger, binaries, harness, size, wait};
 use std::time::{Duration, Instant};
 
 /// With the start and the end of the containers, about three minutes.
@@ -156,6 +156,33 @@ async fn an_emptied_founder_waits(cluster: &ComposeCluster) -> anyhow::Result<()
     let stopped = cluster.expect_status("n1", "exited").await?;
     ensure!(stopped.exit_code == 0, "{stopped:?}");
     Ok(())
+}
+
+/// A standby receives the current WAL segment again on both timelines before it acknowledges a commit. So this also fails
+/// if the delay limits the bandwidth.
+#[test]
+#[ignore = "make test-all"]
+fn a_delayed_node_takes_over_at_the_end_of_a_wal_segment() {
+    const FILL_SEGMENT: &str = "CREATE TABLE filler (line text); DO $$ \
+        DECLARE size numeric = pg_size_bytes(current_setting('wal_segment_size')); BEGIN \
+        WHILE (pg_current_wal_insert_lsn() - '0/0'::pg_lsn) % size / size NOT BETWEEN 0.85 AND 0.87 LOOP \
+        INSERT INTO filler VALUES (repeat('x', 1000)); END LOOP; END $$";
+    with_containers(ComposeCluster::build(), async |cluster| {
+        let view = cluster.wait_whole(&NODES).await?;
+        let primary = &view.primary()?.node;
+        let target = &view.replicas.iter().find(|replica| !replica.is_primary()).context("a secondary")?.node;
+        let (session, admin) = (cluster.app(primary).session().await?, cluster.admin(primary).await?);
+        session.run(FILL_SEGMENT).await?;
+        let (delayed, others): (Vec<_>, Vec<_>) =
+            cluster.containers().await?.into_iter().partition(|container| container.node == *target);
+        let (delay, _) = NetworkDelay::make(&delayed[0], &others, Duration::from_millis(110)).await?;
+        let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
+        step("the switchover", admin.run_operation(&order, chaos::OUTAGE_LIMIT)).await?;
+        ensure!(cluster.wait_whole(&NODES).await?.primary()?.node == *target, "{target} is not the primary");
+        cluster.app(target).session().await?.run("DROP TABLE filler").await?;
+        ensure!(delay.end().await? > 0, "no packet was delayed");
+        Ok(())
+    });
 }
 
 #[test]

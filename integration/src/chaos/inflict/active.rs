@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 const SILENCE: Duration = Duration::from_millis(250);
 /// To beyond `flush_hard_ms`.
 const FLUSH_MS: RangeInclusive<u32> = 20..=1000;
-/// In each direction. The longest round trips outlast a lease.
-const DELAY_MS: RangeInclusive<u32> = 10..=300;
+/// Added to the round trip. The longest outlast a lease.
+const DELAY_MS: RangeInclusive<u32> = 20..=600;
 const LOSS_PERCENT: RangeInclusive<u32> = 5..=50;
 /// Certificates are valid from a day before they were made.
 const CLOCK_STEP_S: RangeInclusive<u32> = 5..=12 * 3600;

@@ -4,8 +4,8 @@ mod active;
 mod clocks;
 mod during;
 
-use super::COMMITS;
 use super::plan::{ChaosFault, ChaosKind};
+use super::{COMMITS, OUTAGE_LIMIT};
 use crate::Ledger;
 use crate::admin::DatabaseView;
 use crate::containers::engine::docker;
@@ -58,7 +58,7 @@ impl Strike<'_> {
     async fn hold(&self, since: Instant, time: Duration, spares_quorum: bool) -> anyhow::Result<()> {
         tokio::time::sleep_until((since + time).into()).await;
         if time >= LASTING && spares_quorum {
-            self.ledger.progress(COMMITS, HEAL_LIMIT).await.context("commits during the fault")?;
+            self.ledger.progress(COMMITS, OUTAGE_LIMIT).await.context("commits during the fault")?;
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Strike<'_> {
         // A volume is lost without warning, so the node gets no time to hand over.
         docker(&["kill", &self.cluster.container(node).await?.id]).await?;
         self.cluster.empty_volume(node).await?;
-        self.ledger.progress(COMMITS, HEAL_LIMIT).await.context("commits without the node")?;
+        self.ledger.progress(COMMITS, OUTAGE_LIMIT).await.context("commits without the node")?;
         self.cluster.as_in_manual(REPLACE_NODE, node).await?;
         let new = self.cluster.node_id(node).await?;
         ensure!(new != old, "{node} has kept its id {old}");
