@@ -34,7 +34,7 @@ impl ChaosCheck {
             ChaosCheck::Transfers => "Transfers keep the total of all accounts",
             ChaosCheck::Tenants => "Tenants see exactly their own rows, commits and settings",
             ChaosCheck::Copies => "All copies are equal",
-            ChaosCheck::Footprint => "Memory and descriptors are as at the start",
+            ChaosCheck::Footprint => "Memory and descriptors have not grown beyond their limits",
         }
     }
 }
