@@ -35,6 +35,14 @@ impl OsProcess {
         !matches!(self.state, 'Z' | 'X')
     }
 
+    /// SIGKILL stays among the pending signals until the process is gone.
+    fn is_killed(&self) -> bool {
+        let Ok(status) = std::fs::read_to_string(format!("/proc/{}/status", self.pid)) else { return true };
+        let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+        let pending = pending.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+        pending.is_some_and(|mask| mask & (1 << (Signal::KILL.as_raw() - 1)) != 0) || self.now().is_none()
+    }
+
     fn now(&self) -> Option<OsProcess> {
         OsProcess::of(self.pid).filter(|p| p.started == self.started && p.is_alive())
     }
@@ -129,6 +137,11 @@ pub fn not_stopped(processes: &[OsProcess]) -> Vec<OsProcess> {
     processes.iter().filter_map(OsProcess::now).filter(|p| !matches!(p.state, 'T' | 't')).collect()
 }
 
+/// Those of the `stopped` processes that run their program again. A killed one also wakes, but only to exit.
+pub fn resumed(stopped: &[OsProcess]) -> Vec<OsProcess> {
+    not_stopped(stopped).into_iter().filter(|p| !p.is_killed()).collect()
+}
+
 /// Those of `processes` that still live.
 pub fn living(processes: &[OsProcess]) -> Vec<OsProcess> {
     processes.iter().filter_map(OsProcess::now).collect()
@@ -161,7 +174,8 @@ fn wait_all(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Command;
+    use std::io::Read;
+    use std::process::{Command, Stdio};
 
     #[test]
     fn reads_a_name_with_parentheses() {
@@ -189,8 +203,30 @@ mod tests {
         assert!(not_stopped(&found).is_empty());
         resume(&found).unwrap();
         assert_eq!(not_stopped(&found).len(), 1);
+        assert_eq!(resumed(&found).len(), 1);
         kill(&found).unwrap();
         assert!(living(&found).is_empty());
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_stopped_process_that_is_killed_has_not_resumed() {
+        let catches_the_exit = |_| {
+            // Freeing a full buffer makes the exit long enough to observe.
+            let arguments = ["if=/dev/zero", "bs=256M", "count=1"];
+            let mut child = Command::new("dd").args(arguments).stdout(Stdio::piped()).spawn().unwrap();
+            child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            let victims = [OsProcess::of(child.id()).unwrap()];
+            stop(&victims).unwrap();
+            child.kill().unwrap();
+            let mut checks = 0;
+            while !not_stopped(&victims).is_empty() {
+                assert_eq!(resumed(&victims), []);
+                checks += 1;
+            }
+            child.wait().unwrap();
+            checks > 1
+        };
+        assert!((0..100).any(catches_the_exit), "no check fell into an exit");
     }
 }

@@ -256,7 +256,7 @@ async fn pause(cluster: &Cluster, node: &str, fault: &ClusterFault) -> anyhow::R
 /// Holds a pause and then ends it. The cluster may kill a stopped process meanwhile, but it must not run.
 async fn freeze(harm: nemesis::ProcessFault, hold: Duration) -> anyhow::Result<()> {
     tokio::time::sleep(hold).await;
-    let running = crate::process::not_stopped(&harm.victims);
+    let running = crate::process::resumed(&harm.victims);
     ensure!(running.is_empty(), "the pause did not hold: {running:?}");
     harm.undo()
 }
