@@ -37,6 +37,7 @@ pub type DirectedLink = (String, String);
 #[derive(Debug)]
 struct Switch {
     is_cut: watch::Sender<bool>,
+    rejects_connections: watch::Sender<bool>,
     /// Of connections.
     delay: Duration,
     datagram_delay_ms: AtomicU64,
@@ -47,8 +48,8 @@ struct Switch {
 
 impl Switch {
     fn new(delay: Duration) -> Arc<Switch> {
-        let (datagram_delay_ms, passed, lost) = Default::default();
-        Arc::new(Switch { is_cut: watch::Sender::new(false), delay, datagram_delay_ms, passed, lost })
+        let (is_cut, rejects_connections, datagram_delay_ms, passed, lost) = Default::default();
+        Arc::new(Switch { is_cut, rejects_connections, delay, datagram_delay_ms, passed, lost })
     }
 
     /// Waits until the link is not cut.
@@ -150,6 +151,14 @@ impl Links {
         self.set(ways, false)
     }
 
+    /// Closes the connections that are opened in these directions, as a firewall for TCP does. Datagrams pass.
+    pub fn reject_connections(&self, ways: &[DirectedLink], rejects: bool) -> anyhow::Result<()> {
+        for way in ways {
+            self.switch(way)?.rejects_connections.send_replace(rejects);
+        }
+        Ok(())
+    }
+
     pub fn delay_datagrams(&self, ways: &[DirectedLink], ms: u64) -> anyhow::Result<()> {
         ways.iter().try_for_each(|way| {
             self.switch(way).map(|switch| switch.datagram_delay_ms.store(ms, Ordering::SeqCst))
@@ -227,7 +236,12 @@ async fn stream_between(near: TcpStream, target: SocketAddrV4, there: Arc<Switch
     let _ = far.set_nodelay(true);
     let (near_in, near_out) = near.into_split();
     let (far_in, far_out) = far.into_split();
-    let _ = tokio::try_join!(pump(near_in, far_out, &there), pump(far_in, near_out, &back));
+    let mut rejects = there.rejects_connections.subscribe();
+    tokio::select! {
+        biased;
+        _ = rejects.wait_for(|rejects| *rejects) => {}
+        _ = futures::future::try_join(pump(near_in, far_out, &there), pump(far_in, near_out, &back)) => {}
+    }
 }
 
 async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) -> std::io::Result<()> {

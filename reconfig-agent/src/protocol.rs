@@ -182,13 +182,27 @@ pub async fn ask_reports(
     peers: &dyn PeerNetwork,
     deadline: Duration,
 ) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
-    let responses = broadcast(peers, peers.nodes(), AgentRequest::Reports, deadline).await;
+    ask_reports_of(peers, peers.nodes(), deadline).await
+}
+
+pub(crate) async fn ask_reports_of(
+    peers: &dyn PeerNetwork,
+    nodes: Vec<NodeId>,
+    deadline: Duration,
+) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
+    let responses = broadcast(peers, nodes, AgentRequest::Reports, deadline).await;
     responses
         .filter_map(|(node, response)| match response {
             AgentResponse::Reports(reports) => Some((node, reports)),
             _ => None,
         })
         .collect()
+}
+
+/// Drops the reports about other nodes' replicas: a node speaks for its own only.
+pub(crate) fn retain_own(reports: &mut Vec<ReplicaReport>, from: NodeId, map: &PartitionMap) {
+    let home = |report: &ReplicaReport| map.databases.get(&report.database)?.node_of(report.replica);
+    reports.retain(|report| report.node == from && home(report).is_none_or(|home| home == from));
 }
 
 /// [`ask_reports`] as one list, sorted by database and replica.

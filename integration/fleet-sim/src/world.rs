@@ -296,6 +296,7 @@ impl FleetWorld {
                     continue;
                 }
                 AgentRequest::Ping => AgentResponse::Done,
+                AgentRequest::Reports => AgentResponse::Reports(machine.replicas.values().cloned().collect()),
                 AgentRequest::Disks => AgentResponse::Disks(Vec::new()),
                 other => bail!("{other:?} is not modelled"),
             };

@@ -1,13 +1,15 @@
 //! Promise: `kill -9` of the primary's daemon and instances loses no acknowledged commit. After
 //! `replace_after`, another node gets a third replica. A returning node's replicas rejoin or are dropped.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, process, size, wait,
-    with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, process, size,
+    wait, with_cluster,
 };
+use rustix::process::Signal;
 use std::path::Path;
 use std::time::Duration;
 
@@ -92,6 +94,84 @@ async fn short_absence(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn nodes(replicas: &[quorate_integration::admin::ReplicaRow]) -> Vec<String> {
+#[test]
+fn a_node_that_still_answered_when_it_was_suspected_is_replaced() {
+    let settings = vec![("replace_after_s", "3".to_owned())];
+    with_cluster(ClusterOptions { settings, ..ClusterOptions::default() }, async |cluster| {
+        let lost = secondary_of_a_follower(cluster).await?;
+        let admin = AdminClient::open(&cluster.others(&lost.node)).await?;
+        // The shutdown waits for the checkpointer, as that of a large database does.
+        let slow = nemesis::stop_checkpointer(&lost)?;
+        process::signal(cluster.node(&lost.node)?.pid, Signal::TERM)?;
+        wait::until("the ring suspects it", GAP_LIMIT, async || {
+            let state = state_of(&admin, &lost.node).await?;
+            Ok(if state == "alive" { Err(state) } else { Ok(()) })
+        })
+        .await?;
+        // Time for the ping that follows each neighbour's suspicion.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        ensure!(slow.broken().is_empty(), "the shutdown did not wait: {:?}", slow.broken());
+        slow.undo()?;
+        wait_replaced(cluster, &lost).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_node_that_sends_only_heartbeats_is_replaced() {
+    behind_a_firewall(false);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_node_that_answers_but_cannot_connect_is_replaced() {
+    behind_a_firewall(true);
+}
+
+fn behind_a_firewall(only_outgoing: bool) {
+    with_cluster(ClusterOptions { links: true, ..ClusterOptions::default() }, async |cluster| {
+        let lost = secondary_of_a_follower(cluster).await?;
+        let links = cluster.links().context("no links")?;
+        let mut ways = links.of(&lost.node);
+        ways.retain(|(from, _)| !only_outgoing || *from == lost.node);
+        links.reject_connections(&ways, true)?;
+        wait_replaced(cluster, &lost).await?;
+        let admin = AdminClient::open(&cluster.others(&lost.node)).await?;
+        wait::until("its heartbeats still arrive", GAP_LIMIT, async || {
+            let state = state_of(&admin, &lost.node).await?;
+            Ok(if state == "alive" { Ok(()) } else { Err(state) })
+        })
+        .await?;
+        links.reject_connections(&ways, false)?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
+    });
+}
+
+/// A secondary whose node does not lead the map: a new leader would ping every node anyway.
+async fn secondary_of_a_follower(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
+    let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let leader = wait::until("the map has a leader", GAP_LIMIT, async || {
+        let nodes = cluster.admin().await?.nodes().await?;
+        Ok(nodes.iter().find(|row| row.raft == "leader").cloned().ok_or(nodes))
+    })
+    .await?;
+    view.secondaries().find(|replica| replica.node != leader.node).cloned().context("no secondary")
+}
+
+async fn state_of(admin: &AdminClient, node: &str) -> anyhow::Result<String> {
+    Ok(admin.nodes().await?.into_iter().find(|row| row.node == node).context("no such node")?.state)
+}
+
+async fn wait_replaced(cluster: &Cluster, lost: &ReplicaRow) -> anyhow::Result<()> {
+    let admin = AdminClient::open(&cluster.others(&lost.node)).await?;
+    wait::until(&format!("three copies without {}", lost.node), HEAL_LIMIT, async || {
+        let view = admin.database(DEMO_DATABASE).await?;
+        let is_replaced = view.is_healthy_with(3) && view.replicas.iter().all(|r| r.node != lost.node);
+        Ok(if is_replaced { Ok(()) } else { Err(view) })
+    })
+    .await
+}
+
+fn nodes(replicas: &[ReplicaRow]) -> Vec<String> {
     replicas.iter().map(|r| format!("{} on {} ({})", r.replica, r.node, r.role)).collect()
 }

@@ -51,11 +51,11 @@ pub use restored::mark_all_restored;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};
-use crate::protocol::{AgentRequest, AgentResponse, decode_detailed, encode_detailed};
+use crate::protocol::{AgentRequest, AgentResponse, decode_detailed, encode_detailed, retain_own};
 use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
-use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId, ReplicaReport};
+use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
 use quorate_transport::{Handler, PeerNetwork, RpcError, Service};
 use replica::LocalReplica;
 use std::collections::BTreeMap;
@@ -187,11 +187,7 @@ impl Handler for Agent {
                 return Err(RpcError(format!("{from} does not lead the map, so it gives no orders")));
             }
             AgentRequest::Push(reports) | AgentRequest::PushNews(reports) => {
-                // A node speaks for its own replicas only.
-                let map = self.map();
-                let home =
-                    |report: &ReplicaReport| map.databases.get(&report.database)?.node_of(report.replica);
-                reports.retain(|report| report.node == from && home(report).is_none_or(|home| home == from));
+                retain_own(reports, from, &self.map());
             }
             _ => {}
         }

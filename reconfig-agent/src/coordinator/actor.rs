@@ -159,6 +159,8 @@ impl Actor {
                 recheck = Instant::now();
                 self.recheck();
                 if self.leading_since_ms.is_some() {
+                    let map = self.watch.borrow().clone();
+                    self.nodes.check_unreported(&map, RECHECK, &self.peers, &self.inbox);
                     self.nodes.ask_disks(&self.peers, &self.inbox);
                 }
             }

@@ -1,11 +1,11 @@
-//! Tracks disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
-//! reach it.
+//! Tracks disks and down nodes. A node is down if the coordinator cannot reach it after the ring has suspected it
+//! or its reports have stopped.
 
 use super::inbox::CoordinatorEvent;
 use crate::decide::{NodeDown, Timers};
-use crate::protocol::{AgentRequest, AgentResponse, ask_disks};
+use crate::protocol::{AgentRequest, AgentResponse, ask_disks, ask_reports_of, retain_own};
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, NodeId};
+use quorate_model::{DiskReport, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ const SMALL_CLUSTER: usize = 12;
 /// The interval at which disk states are polled for placement.
 const DISKS_EVERY: Duration = Duration::from_secs(5);
 const DISKS_DEADLINE: Duration = Duration::from_secs(1);
+const REPORTS_DEADLINE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub struct NodeMonitor {
@@ -29,6 +30,9 @@ pub struct NodeMonitor {
     checking: BTreeSet<NodeId>,
     /// Of a large cluster, while this node does not lead: the suspects that it would check.
     unchecked: Option<BTreeMap<NodeId, (NodeId, u64)>>,
+    /// For how many milliseconds the leader has had no report from each node.
+    unreported_ms: BTreeMap<NodeId, u64>,
+    overdue_ms: u64,
     disks_asked: Option<Instant>,
     suspect_after: Duration,
     check_deadline: Duration,
@@ -39,6 +43,7 @@ impl NodeMonitor {
         NodeMonitor {
             suspect_after: Duration::from_millis(timers.suspect_after),
             check_deadline: CHECK_DEADLINE + Duration::from_millis(timers.patience() / 4),
+            overdue_ms: timers.report_overdue(),
             ..NodeMonitor::default()
         }
     }
@@ -54,6 +59,7 @@ impl NodeMonitor {
 
     /// A new leader does not know which nodes are down, so it pings all of them. Each gets as long as the ring gives it.
     pub fn lead(&mut self, me: NodeId, peers: &Arc<dyn PeerNetwork>, inbox: &mpsc::Sender<CoordinatorEvent>) {
+        self.unreported_ms.clear();
         for (node, (reporter, silent_ms)) in self.unchecked.take().unwrap_or_default() {
             self.check(node, reporter, silent_ms, peers, inbox);
         }
@@ -80,6 +86,35 @@ impl NodeMonitor {
             }
             None => {}
         }
+    }
+
+    /// Pings the nodes whose reports have stopped; the leader calls it once an `interval`. The ring alone would miss a
+    /// node that still answered when it was suspected, as during a slow shutdown, and one that only sends heartbeats.
+    pub fn check_unreported(
+        &mut self,
+        map: &Arc<PartitionMap>,
+        interval: Duration,
+        peers: &Arc<dyn PeerNetwork>,
+        inbox: &mpsc::Sender<CoordinatorEvent>,
+    ) {
+        let me = peers.me();
+        let others = map.nodes.keys().filter(|node| **node != me && !map.roster.removed.contains(*node));
+        for (node, silent_ms) in self.overdue(others.copied(), interval) {
+            self.check(node, me, silent_ms, peers, inbox);
+            // An earlier fetch would hide the missing reports for which its primaries are failed over.
+            if silent_ms >= 2 * self.overdue_ms && !self.down.contains_key(&node) {
+                tokio::spawn(fetch_reports(node, map.clone(), peers.clone(), inbox.clone()));
+            }
+        }
+    }
+
+    /// Adds `interval` to the time since each node's last report, and returns the nodes whose reports are overdue, with
+    /// that time. It counts calls instead of reading a clock, so that a pause of this node is not blamed on the others.
+    fn overdue(&mut self, nodes: impl Iterator<Item = NodeId>, interval: Duration) -> Vec<(NodeId, u64)> {
+        let so_far = |node| self.unreported_ms.get(&node).map_or(0, |ms| ms + interval.as_millis() as u64);
+        self.unreported_ms = nodes.map(|node| (node, so_far(node))).collect();
+        let all = self.unreported_ms.iter().map(|(node, ms)| (*node, *ms));
+        all.filter(|(_, ms)| *ms >= self.overdue_ms).collect()
     }
 
     /// The ring has heard a suspect again.
@@ -130,10 +165,26 @@ impl NodeMonitor {
         });
     }
 
+    /// The node has sent a report.
     pub fn mark_up(&mut self, node: NodeId) {
+        self.unreported_ms.remove(&node);
         if self.down.remove(&node).is_some() {
             tracing::info!(%node, "the node is back");
         }
+    }
+}
+
+/// For a node that answers calls but cannot make any, whose replicas would otherwise fail unnoticed.
+async fn fetch_reports(
+    node: NodeId,
+    map: Arc<PartitionMap>,
+    peers: Arc<dyn PeerNetwork>,
+    inbox: mpsc::Sender<CoordinatorEvent>,
+) {
+    for (from, mut reports) in ask_reports_of(peers.as_ref(), vec![node], REPORTS_DEADLINE).await {
+        retain_own(&mut reports, from, &map);
+        // Fails only if the actor has stopped.
+        let _ = inbox.send(CoordinatorEvent::Reports { from, reports, are_all: true }).await;
     }
 }
 
@@ -153,4 +204,29 @@ fn ping(
         // Fails only if the actor has stopped.
         let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_overdue_until_it_reports_again() {
+        let (silent, reporting) = (NodeId(2), NodeId(3));
+        let second = |monitor: &mut NodeMonitor| {
+            monitor.mark_up(reporting);
+            monitor.overdue([silent, reporting].into_iter(), Duration::from_secs(1))
+        };
+        for (suspect_after, limit_ms) in [(300, 4_000), (2_300, 8_000)] {
+            let mut monitor = NodeMonitor::new(&Timers::following(suspect_after));
+            for _ in 0..limit_ms / 1_000 {
+                assert_eq!(second(&mut monitor), []);
+            }
+            assert_eq!(second(&mut monitor), [(silent, limit_ms)]);
+            monitor.checked(silent, NodeId(1), limit_ms, true, limit_ms);
+            assert_eq!(second(&mut monitor), [(silent, limit_ms + 1_000)], "a ping's answer is no report");
+            monitor.mark_up(silent);
+            assert_eq!(second(&mut monitor), []);
+        }
+    }
 }

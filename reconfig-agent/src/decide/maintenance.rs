@@ -38,7 +38,7 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     else {
         // The node is reachable but sends no reports, which is a fault if it lasts.
         let quiet = view.now_ms.saturating_sub(latest.map_or(0, |h| h.at_ms).max(settled));
-        return (quiet > 2 * view.timers.report_stale)
+        return (quiet > view.timers.report_overdue())
             .then(|| trigger(format!("no report of {primary} for {quiet} ms"), None, quiet, true));
     };
     let report = &latest.report;

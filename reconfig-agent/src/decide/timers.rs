@@ -67,6 +67,11 @@ impl Timers {
         timers
     }
 
+    /// A lack of reports is a fault after this long.
+    pub fn report_overdue(&self) -> u64 {
+        2 * self.report_stale
+    }
+
     /// By how much `suspect_after` exceeds its default. Every timer that takes silence for a failure grows by as much.
     pub fn patience(&self) -> u64 {
         self.suspect_after.saturating_sub(Timers::default().suspect_after)
