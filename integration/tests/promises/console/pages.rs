@@ -184,11 +184,18 @@ fn a_thousand_databases_come_in_pages() {
     }
     let (pg_bin, limit) = (Some(programs.path().to_owned()), Some(Duration::from_secs(600)));
     with_cluster(ClusterOptions { nodes: 1, pg_bin, limit, ..ClusterOptions::default() }, async |cluster| {
-        let (admin, visitor) = (cluster.admin().await?, Visitor::log_in(cluster, "admin", "admin").await?);
+        let visitor = Visitor::log_in(cluster, "admin", "admin").await?;
         std::fs::write(&hold, "")?;
-        for number in 1..1_000 {
-            admin.rows(&format!("CREATE DATABASE demo.d{number}")).await?;
-        }
+        // One session is too slow: after two minutes the daemon starts each `initdb` again, which saturates two cores.
+        const SESSIONS: usize = 16;
+        let create = async |first: usize| {
+            let admin = cluster.admin().await?;
+            for number in (first..1_000).step_by(SESSIONS) {
+                admin.rows(&format!("CREATE DATABASE demo.d{number}")).await?;
+            }
+            anyhow::Ok(())
+        };
+        futures::future::try_join_all((1..=SESSIONS).map(create)).await?;
         for view in VIEWS {
             let (began, bytes) = (std::time::Instant::now(), visitor.page(view).await?.len());
             eprintln!("/console{view}: {bytes} bytes in {:?}", began.elapsed());
