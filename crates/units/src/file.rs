@@ -1,6 +1,7 @@
 //! A unit's file.
 
-use crate::scripts::{DatabaseScripts, load};
+use crate::folder::load;
+use crate::scripts::DatabaseScripts;
 use crate::{UnitError, read};
 use regex_lite::Regex;
 use serde::Deserialize;
@@ -107,8 +108,11 @@ impl DeploymentUnit {
             }
         }
         let parameters = Vec::from_iter(file.parameters.keys().map(String::as_str).chain(BUILT_IN));
+        let resolve = |given: &str| path.with_file_name(given.replace('\\', "/"));
+        let paths = file.database.values().flat_map(|entry| [&entry.migrations, &entry.data, &entry.check]);
+        let named = Vec::from_iter(paths.flatten().filter_map(|given| resolve(given).canonicalize().ok()));
         let files = |given: &Option<String>| match given {
-            Some(given) => load(&path.with_file_name(given.replace('\\', "/")), &parameters),
+            Some(given) => load(&resolve(given), &named, &parameters),
             None => Ok(Vec::new()),
         };
         let mut scripts = BTreeMap::new();

@@ -2,8 +2,13 @@
 //!
 //! Nothing is stored beside the cluster. The map has each instance's settings, and each database the scripts that it ran.
 
+mod directives;
 mod file;
+mod folder;
 mod instance;
+mod layout;
+#[cfg(test)]
+mod layout_tests;
 mod plan;
 pub mod script;
 mod scripts;

@@ -13,11 +13,19 @@ enum Piece {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScriptStatement {
     pub line: usize,
+    /// The line on which its last token begins.
+    pub(crate) last_line: usize,
     pieces: Vec<Piece>,
     /// Its first words outside parentheses, in lower case.
     pub words: Vec<String>,
     /// The rows that follow `COPY … FROM stdin`.
     pub rows: Option<String>,
+}
+
+/// A comment with its delimiters. Quoted text and the rows of a `COPY` have no comments.
+pub(crate) struct ScriptComment<'a> {
+    pub line: usize,
+    pub text: &'a str,
 }
 
 impl ScriptStatement {
@@ -112,6 +120,7 @@ struct Splitter<'a> {
     line: usize,
     counted: usize,
     all: Vec<ScriptStatement>,
+    comments: Vec<ScriptComment<'a>>,
     /// With where its text begins that is in no piece yet.
     open: Option<(ScriptStatement, usize)>,
     parentheses: usize,
@@ -125,10 +134,17 @@ impl<'a> Splitter<'a> {
         LineFault::after(&self.text[..self.at], cause)
     }
 
-    fn statement(&mut self) -> &mut (ScriptStatement, usize) {
+    fn current_line(&mut self) -> usize {
         self.line += self.text[self.counted..self.at].matches('\n').count();
         self.counted = self.at;
-        self.open.get_or_insert((ScriptStatement { line: self.line, ..Default::default() }, self.at))
+        self.line
+    }
+
+    fn statement(&mut self) -> &mut (ScriptStatement, usize) {
+        let line = self.current_line();
+        let open = self.open.get_or_insert((ScriptStatement { line, ..Default::default() }, self.at));
+        open.0.last_line = line;
+        open
     }
 
     fn word(&mut self, word: &'a str) {
@@ -223,6 +239,9 @@ impl<'a> Splitter<'a> {
         };
         if is_sql {
             self.statement();
+        } else if rest.starts_with(['-', '/']) {
+            let line = self.current_line();
+            self.comments.push(ScriptComment { line, text: rest[..length].trim_end() });
         }
         self.at += length;
         Ok(())
@@ -230,12 +249,19 @@ impl<'a> Splitter<'a> {
 }
 
 pub fn split(text: &str) -> Result<Vec<ScriptStatement>, LineFault> {
+    split_with_comments(text).map(|(statements, _)| statements)
+}
+
+pub(crate) fn split_with_comments(
+    text: &str,
+) -> Result<(Vec<ScriptStatement>, Vec<ScriptComment<'_>>), LineFault> {
     let mut splitter = Splitter {
         text,
         at: 0,
         line: 1,
         counted: 0,
         all: Vec::new(),
+        comments: Vec::new(),
         open: None,
         parentheses: 0,
         blocks: 0,
@@ -254,5 +280,5 @@ pub fn split(text: &str) -> Result<Vec<ScriptStatement>, LineFault> {
         });
     }
     splitter.end(0)?;
-    Ok(splitter.all)
+    Ok((splitter.all, splitter.comments))
 }

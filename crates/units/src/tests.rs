@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::layout::order;
 use crate::script::{literal, split};
-use crate::scripts::order;
 use crate::tenant_list::parse;
 use crate::text::decode;
 use crate::{DeploymentUnit, InstanceState, ScriptFile, UnitInstance, UnitStep, plan, plan_removal};

@@ -14,6 +14,14 @@ impl LineFault {
     }
 }
 
+/// Returns the runs of letters and digits in the text.
+pub(crate) fn lower_case_words(text: &str) -> Vec<String> {
+    text.split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .map(str::to_lowercase)
+        .collect()
+}
+
 fn with_plain_lines(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }

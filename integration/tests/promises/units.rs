@@ -113,6 +113,22 @@ fn the_example_is_applied_migrated_and_removed() {
         example.expect_empty_plan().await?;
         ensure!(admin.database("shop-bakery.app").await?.row.phase == "asleep");
 
+        // The layouts of other migration tools are refused before anything runs.
+        std::fs::create_dir(example.folder.join("migrations/3_prisma"))?;
+        for (name, text, words) in [
+            ("3_goose.sql", "-- +goose Up\nSELECT 1;\n-- +goose Down\nDELETE FROM orders;", "line 3"),
+            ("U2__orders.sql", "DELETE FROM orders;", "this file is named as one that undoes"),
+            ("3_prisma/migration.sql", "CREATE TABLE customers ();", "this file is in a subfolder"),
+        ] {
+            let path = format!("migrations/{name}");
+            example.write(&path, text)?;
+            for command in ["apply", "plan"] {
+                example.refused(command, &format!("{path}: {words}")).await?;
+            }
+            std::fs::remove_file(example.folder.join(path))?;
+        }
+        ensure!(web.value("SELECT count(*) FROM orders").await?.as_deref() == Some("1"));
+
         // It fails for the first tenant only, and the second is not begun.
         example.write(
             "migrations/10_note.sql",

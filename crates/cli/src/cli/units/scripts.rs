@@ -72,12 +72,15 @@ fn lacking<'f>(
             }
             None => {
                 return Err(format!(
-                    "{name} has run, and the unit no longer has it; hint: put the file back"
+                    "{name} has run, and the unit no longer has it; hint: put the file back. If it should never have run, \
+                     repair what it did and DELETE FROM {TABLE} {row}"
                 ));
             }
             Some(file) if file.checksum != *checksum => {
                 return Err(format!(
-                    "{name} has changed since it ran; hint: put the former text back, and add a new file"
+                    "{name} has changed since it ran; hint: put the former text back, and add a new file. If the \
+                     database already matches the new text, UPDATE {TABLE} SET checksum = '{}' {row}",
+                    file.checksum
                 ));
             }
             Some(_) => {}

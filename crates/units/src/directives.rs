@@ -1,0 +1,123 @@
+//! Refuses a SQL file whose comments tell another migration tool not to run it as it stands.
+//!
+//! A directive that makes no difference is accepted, such as an Up marker or an empty Down section.
+
+use crate::script::{ScriptComment, ScriptStatement};
+use crate::text::{LineFault, lower_case_words};
+use std::collections::BTreeMap;
+
+/// The changeset attributes by which Liquibase decides whether, when or how often SQL runs.
+const LIQUIBASE_CONDITIONS: [&str; 8] =
+    ["context", "contextfilter", "contexts", "dbms", "ignore", "labels", "runalways", "runorder"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Directive {
+    Up,
+    Down,
+    /// Plain words such as `-- Down`, which some tools take for a marker, but which may also be a remark.
+    DownHeading,
+    Unsupported,
+}
+
+fn is_liquibase_condition(attribute: &str) -> bool {
+    attribute.split_once(':').is_some_and(|(name, value)| {
+        let always_runs = value == "false" || (name == "dbms" && value == "postgresql");
+        LIQUIBASE_CONDITIONS.contains(&name) && !always_runs
+    })
+}
+
+fn directive(comment: &str, is_liquibase: bool) -> Option<Directive> {
+    let text = comment.trim_start_matches(['-', '/', '*', ' ', '\t']).to_lowercase();
+    let words = lower_case_words(&text);
+    let words = Vec::from_iter(words.iter().map(String::as_str));
+    // In "+goose" the sign belongs to the word, unlike in the list item "+ scale down".
+    let has_plus = text.strip_prefix('+').is_some_and(|rest| rest.starts_with(char::is_alphabetic));
+    match words[..] {
+        // These are the markers of goose, sql-migrate and the tools that follow them.
+        [_, "up", ..] if has_plus => Some(Directive::Up),
+        [_, "down", ..] if has_plus => Some(Directive::Down),
+        [_, "statementbegin" | "statementend"] | [_, "no", "transaction"] | [_, "envsub", "off"] => None,
+        ["goose" | "migrate", ..] if has_plus => Some(Directive::Unsupported),
+        // These are the markers of dbmate, tern, MyBatis and Play.
+        ["migrate", "up", ..] if text.starts_with("migrate:") => Some(Directive::Up),
+        ["migrate", "down", ..] if text.starts_with("migrate:") => Some(Directive::Down),
+        ["create", "above", "drop", "below"] => Some(Directive::Down),
+        ["undo" | "down" | "downs"] if text.starts_with(['@', '!', '+']) => Some(Directive::Down),
+        ["up" | "ups" | "upgrade"] | ["up", "migration", ..] | ["goose" | "migrate" | "migration", "up"] => {
+            Some(Directive::Up)
+        }
+        ["down" | "downgrade" | "undo" | "rollback" | "revert"]
+        | ["down", "migration", ..]
+        | ["goose" | "migrate" | "migration", "down"] => Some(Directive::DownHeading),
+        ["atlas", "nolint" | "txmode" | "sum", ..] => None,
+        ["atlas", ..] if text.starts_with("atlas:") && !text.starts_with("atlas: ") => {
+            Some(Directive::Unsupported)
+        }
+        // Graphile Migrate inserts another file here.
+        ["include", ..] if text.starts_with('!') => Some(Directive::Unsupported),
+        ["precondition" | "preconditions" | "ignorelines", ..]
+        | ["property", "name" | "file", ..]
+        | ["include", "file", ..]
+        | ["includeall", ..]
+            if is_liquibase =>
+        {
+            Some(Directive::Unsupported)
+        }
+        ["changeset", ..] if is_liquibase && text.split_whitespace().skip(2).any(is_liquibase_condition) => {
+            Some(Directive::Unsupported)
+        }
+        _ => None,
+    }
+}
+
+/// Templates fill an unused Down section with a statement such as `SELECT 1`.
+fn has_no_effect(statement: &ScriptStatement) -> bool {
+    let selects_constant = statement.words == ["select"] || statement.words == ["select", "1"];
+    selects_constant && !statement.text(&BTreeMap::new()).contains('(')
+}
+
+pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatement]) -> Result<(), LineFault> {
+    let is_liquibase =
+        comments.iter().any(|comment| comment.text.to_lowercase().contains("liquibase formatted"));
+    let directives = Vec::from_iter(comments.iter().map(|comment| directive(comment.text, is_liquibase)));
+    let has_up = directives.contains(&Some(Directive::Up));
+    for (index, comment) in comments.iter().enumerate() {
+        let refuse = |why: &str| {
+            let first_line = comment.text.lines().next().unwrap_or_default();
+            Err(LineFault { line: comment.line, cause: format!("{first_line:?} {why}") })
+        };
+        let (before, after) =
+            statements.split_at(statements.partition_point(|statement| statement.last_line < comment.line));
+        match directives[index] {
+            None | Some(Directive::Up) => continue,
+            Some(Directive::Unsupported) => {
+                return refuse(
+                    "is a directive of another migration tool, which Quorate does not follow; \
+                     hint: write what it does in plain SQL, and remove the line",
+                );
+            }
+            Some(Directive::DownHeading) => {
+                let Some(next) = after.first() else { continue };
+                let is_within_statement = next.line <= comment.line;
+                let introduces_commented_sql = comments[index + 1..]
+                    .iter()
+                    .take_while(|later| later.line < next.line)
+                    .any(|later| later.text.ends_with(';'));
+                let is_remark = !has_up && (before.is_empty() || introduces_commented_sql);
+                if is_within_statement || is_remark {
+                    continue;
+                }
+            }
+            Some(Directive::Down) => {}
+        }
+        let next_up = (index..comments.len()).find(|later| directives[*later] == Some(Directive::Up));
+        let end = next_up.map_or(usize::MAX, |later| comments[later].line);
+        if !after.iter().take_while(|statement| statement.line <= end).all(has_no_effect) {
+            return refuse(
+                "begins a section that undoes the migration, and Quorate would run that too; \
+                 hint: move the section to a file whose name ends in .down.sql, or delete it",
+            );
+        }
+    }
+    Ok(())
+}
