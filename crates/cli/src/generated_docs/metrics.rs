@@ -36,9 +36,10 @@ fn page_is_current() {
     }
     page.heading("Of each database");
     page.paragraph(
-        "The first eight come from the nodes that hold a copy. The others come from the nodes at which clients enter, for\n\
-         the 1,000 databases that were busiest there, chosen every hour; the rest is added up with `server` and `database`\n\
-         as `_other`. A database's series end with it.",
+        "`quorate_transactions_total`, `quorate_transaction_seconds`, `quorate_sessions` and `quorate_session_wait_seconds`\n\
+         come from the nodes at which clients enter, for the 1,000 databases that were busiest there, chosen every hour;\n\
+         the rest is added up with `server` and `database` as `_other`. All other metrics come from the nodes that hold a\n\
+         replica. A database's series end with it.",
     );
     page.table(&["Metric", "Type", "Labels", "Meaning"]);
     for series in quorate_node::metrics::DATABASE_SERIES {
