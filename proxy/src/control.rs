@@ -5,6 +5,7 @@ use crate::session::context::ProxyContext;
 use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter};
 use crate::traffic::TrafficByDatabase;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,8 +100,12 @@ impl SessionControl {
     }
 
     /// For a session that has entered in another region: asks the gate on a node of this one.
-    pub async fn ask_gate(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
-        self.0.ask(node, question).await
+    pub fn ask_gate(
+        &self,
+        node: NodeId,
+        question: ProxyRequest,
+    ) -> BoxFuture<'_, Result<ProxyResponse, String>> {
+        Box::pin(self.0.ask(node, question))
     }
 
     /// Likewise: makes it count against the database's limits until the result is dropped.

@@ -7,6 +7,7 @@ use crate::parser::ParsedStatement;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::StatementContext;
+use futures::future::BoxFuture;
 use quorate_model::access::AuditOutcome;
 use quorate_model::{OperatorRole, SqlError};
 use std::sync::Arc;
@@ -34,47 +35,49 @@ impl Executor {
     }
 
     /// Notices go to `notices` while the statement runs. Dropping the future interrupts it.
-    pub async fn execute(
-        &self,
-        caller: &AdminCaller,
-        parsed: &ParsedStatement,
+    pub fn execute<'a>(
+        &'a self,
+        caller: &'a AdminCaller,
+        parsed: &'a ParsedStatement,
         notices: mpsc::Sender<SqlError>,
-    ) -> Result<StatementResult, SqlError> {
-        let name = &caller.name;
-        let Some(role) = caller.role(&self.context.map()) else {
-            let message = format!("operator \"{name}\" was dropped, or has a new password");
-            return Err(SqlError::login_refused(message).hint("Log in again.").fatal());
-        };
-        let Permission { role: needed, is_audited, feature } = parsed.permission(name);
-        let is_denied = role < needed;
-        let audit = self.audit.as_ref().filter(|_| is_audited || is_denied);
-        let entry =
-            audit.map(|log| log.begin(caller, &parsed.text, is_denied || needed == OperatorRole::Viewer));
-        let (context, user, file_user) = (self.context.clone(), name.clone(), self.file_user.clone());
-        let session = StatementContext { context, user, role, file_user, notices };
-        let run = async {
-            if is_denied {
-                let (needed, role) = (needed.name(), role.name());
-                let message =
-                    format!("permission denied: this takes the role {needed}, and \"{name}\" has {role}");
-                let hint = match caller.token {
-                    Some(_) => "An admin can make another token with CREATE API TOKEN.",
-                    None => "An admin can change that with ALTER OPERATOR.",
-                };
-                return Err(SqlError::permission_denied(message).hint(hint));
+    ) -> BoxFuture<'a, Result<StatementResult, SqlError>> {
+        Box::pin(async move {
+            let name = &caller.name;
+            let Some(role) = caller.role(&self.context.map()) else {
+                let message = format!("operator \"{name}\" was dropped, or has a new password");
+                return Err(SqlError::login_refused(message).hint("Log in again.").fatal());
+            };
+            let Permission { role: needed, is_audited, feature } = parsed.permission(name);
+            let is_denied = role < needed;
+            let audit = self.audit.as_ref().filter(|_| is_audited || is_denied);
+            let entry =
+                audit.map(|log| log.begin(caller, &parsed.text, is_denied || needed == OperatorRole::Viewer));
+            let (context, user, file_user) = (self.context.clone(), name.clone(), self.file_user.clone());
+            let session = StatementContext { context, user, role, file_user, notices };
+            let run = async {
+                if is_denied {
+                    let (needed, role) = (needed.name(), role.name());
+                    let message =
+                        format!("permission denied: this takes the role {needed}, and \"{name}\" has {role}");
+                    let hint = match caller.token {
+                        Some(_) => "An admin can make another token with CREATE API TOKEN.",
+                        None => "An admin can change that with ALTER OPERATOR.",
+                    };
+                    return Err(SqlError::permission_denied(message).hint(hint));
+                }
+                if feature.is_some() {
+                    session.current_map().await?.require(feature, "this statement")?;
+                }
+                parsed.statement.run(&session).await
+            };
+            let result = tokio::time::timeout(STATEMENT_LIMIT, run).await.unwrap_or_else(|_| {
+                Err(SqlError::cancelled("the statement took longer than the admin port allows")
+                    .hint("SHOW OPERATIONS shows what is still running."))
+            });
+            if let Some(entry) = entry {
+                entry.end(if is_denied { AuditOutcome::Denied } else { audit::outcome(&result) }).await;
             }
-            if feature.is_some() {
-                session.current_map().await?.require(feature, "this statement")?;
-            }
-            parsed.statement.run(&session).await
-        };
-        let result = tokio::time::timeout(STATEMENT_LIMIT, run).await.unwrap_or_else(|_| {
-            Err(SqlError::cancelled("the statement took longer than the admin port allows")
-                .hint("SHOW OPERATIONS shows what is still running."))
-        });
-        if let Some(entry) = entry {
-            entry.end(if is_denied { AuditOutcome::Denied } else { audit::outcome(&result) }).await;
-        }
-        result
+            result
+        })
     }
 }

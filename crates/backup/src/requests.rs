@@ -2,6 +2,7 @@
 
 use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
 use crate::context::{BackupNode, shortened};
+use futures::future::BoxFuture;
 use quorate_archive::error::ArchiveError;
 use quorate_model::sleep::WakeCause;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
@@ -136,6 +137,9 @@ impl BackupNode {
 #[derive(Clone)]
 pub struct Backups(pub(crate) Arc<BackupNode>);
 
+/// The nodes that do not reach a store, each with the reason.
+type ProbeFailures = Vec<(NodeId, String)>;
+
 impl Backups {
     /// Each with the name of its threads.
     pub fn runtimes(&self) -> [(&'static str, tokio::runtime::Handle); 2] {
@@ -143,8 +147,8 @@ impl Backups {
     }
 
     /// Waits until every commit that has been acknowledged can be restored, by its time too.
-    pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
-        self.0.flush(database).await
+    pub fn flush(&self, database: DatabaseId) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(self.0.flush(database))
     }
 
     /// The job that runs for a database whose primary is on this node.
@@ -173,19 +177,25 @@ impl Backups {
 
     /// What keeps each of `nodes` from using the store as this one does, and whether objects can be deleted.
     /// Fails if this node cannot write there.
-    pub async fn probe(
-        &self,
-        address: &str,
+    pub fn probe<'a>(
+        &'a self,
+        address: &'a str,
         nodes: Vec<NodeId>,
-    ) -> Result<(Vec<(NodeId, String)>, bool), String> {
-        let (node, owned) = (self.0.clone(), address.to_owned());
-        let ask_all = async move |probe| {
-            let request = &BackupRequest::Probe { address: owned, probe };
-            let asked = nodes.iter().map(|to| node.ask::<()>(*to, request, 2 * (PROBE_LIMIT + QUICK)));
-            let answers = futures::future::join_all(asked).await;
-            nodes.into_iter().zip(answers).filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
-        };
-        self.0.probe(address, ask_all).await
+    ) -> BoxFuture<'a, Result<(ProbeFailures, bool), String>> {
+        Box::pin(async move {
+            let (node, owned) = (self.0.clone(), address.to_owned());
+            let ask_all = async move |probe| {
+                let request = &BackupRequest::Probe { address: owned, probe };
+                let asked = nodes.iter().map(|to| node.ask::<()>(*to, request, 2 * (PROBE_LIMIT + QUICK)));
+                let answers = futures::future::join_all(asked).await;
+                nodes
+                    .into_iter()
+                    .zip(answers)
+                    .filter_map(|(node, answer)| Some((node, answer.err()?)))
+                    .collect()
+            };
+            self.0.probe(address, ask_all).await
+        })
     }
 
     /// Makes a directory that all nodes reach usable for archives.

@@ -4,6 +4,7 @@ use crate::context::StoreLane;
 use crate::description::DatabaseDescription;
 use crate::requests::Backups;
 use crate::summary::windows;
+use futures::future::BoxFuture;
 use quorate_archive::archive::Archive;
 use quorate_archive::branch::Branch;
 use quorate_archive::catalogue::Catalogue;
@@ -152,14 +153,22 @@ impl Backups {
         Ok(found)
     }
 
-    pub async fn description(&self, source: &ArchiveSource) -> ArchiveResult<DatabaseDescription> {
-        let archive = self.0.archive_at(&source.place, StoreLane::Urgent)?;
-        DatabaseDescription::read(&archive, self.0.keys_of(&source.place)?.as_ref()).await
+    pub fn description<'a>(
+        &'a self,
+        source: &'a ArchiveSource,
+    ) -> BoxFuture<'a, ArchiveResult<DatabaseDescription>> {
+        Box::pin(async move {
+            let archive = self.0.archive_at(&source.place, StoreLane::Urgent)?;
+            DatabaseDescription::read(&archive, self.0.keys_of(&source.place)?.as_ref()).await
+        })
     }
 
     /// Newest first.
-    pub async fn branches(&self, source: &ArchiveSource) -> ArchiveResult<Vec<SourceBranch>> {
-        self.branches_for(source, None).await
+    pub fn branches<'a>(
+        &'a self,
+        source: &'a ArchiveSource,
+    ) -> BoxFuture<'a, ArchiveResult<Vec<SourceBranch>>> {
+        Box::pin(self.branches_for(source, None))
     }
 
     /// With a target, they may lack what a restore to it cannot need.
@@ -182,54 +191,57 @@ impl Backups {
     }
 
     /// In the first of `sources` that has the point. The latest is only that of the first.
-    pub async fn find(
-        &self,
-        sources: &[ArchiveSource],
-        target: &RestoreTarget,
-    ) -> Result<FoundRestore, SourceError> {
-        let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
-        // A named point that lies before an archive's first base backup, with its refusal. An earlier archive may have it too.
-        let mut meant = None;
-        for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {
-            for (index, found) in self.branches_for(source, Some(target)).await?.into_iter().enumerate() {
-                let point = match target {
-                    RestoreTarget::Name(name) => {
-                        quorate_archive::planner::position_of(&found.catalogue, name).ok()
-                    }
-                    _ => None,
-                };
-                // An older point of the same name is not the one that is meant.
-                if meant.as_ref().is_some_and(|(at, _)| *at != point) {
-                    continue;
-                }
-                let is_after_last_commit = |time: &Moment| found.until().is_some_and(|until| until < *time);
-                let planned = match target {
-                    RestoreTarget::Time(time)
-                        if index == 0
-                            && is_after_last_commit(time)
-                            && Some(*time) <= source.complete_until =>
-                    {
-                        plan(&found.catalogue, &RestoreTarget::Latest)
-                    }
-                    RestoreTarget::Latest => {
-                        match found.catalogue.runs.last().filter(|run| !run.bases.is_empty()) {
-                            Some(run) => plan(&found.catalogue, &RestoreTarget::Lsn(run.range.end)),
-                            None => plan(&found.catalogue, target),
+    pub fn find<'a>(
+        &'a self,
+        sources: &'a [ArchiveSource],
+        target: &'a RestoreTarget,
+    ) -> BoxFuture<'a, Result<FoundRestore, SourceError>> {
+        Box::pin(async move {
+            let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
+            // A named point that lies before an archive's first base backup, with its refusal. An earlier archive may have it too.
+            let mut meant = None;
+            for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {
+                for (index, found) in self.branches_for(source, Some(target)).await?.into_iter().enumerate() {
+                    let point = match target {
+                        RestoreTarget::Name(name) => {
+                            quorate_archive::planner::position_of(&found.catalogue, name).ok()
                         }
+                        _ => None,
+                    };
+                    // An older point of the same name is not the one that is meant.
+                    if meant.as_ref().is_some_and(|(at, _)| *at != point) {
+                        continue;
                     }
-                    target => plan(&found.catalogue, target),
-                };
-                match planned {
-                    Ok(planned) => return Ok(prepare(source, found, planned, target).await?),
-                    Err(known @ PlanRefusal::AmbiguousName(_)) => return Err(known.into()),
-                    Err(known @ PlanRefusal::Position { .. }) if point.is_some() => {
-                        meant = meant.or(Some((point, known)))
+                    let is_after_last_commit =
+                        |time: &Moment| found.until().is_some_and(|until| until < *time);
+                    let planned = match target {
+                        RestoreTarget::Time(time)
+                            if index == 0
+                                && is_after_last_commit(time)
+                                && Some(*time) <= source.complete_until =>
+                        {
+                            plan(&found.catalogue, &RestoreTarget::Latest)
+                        }
+                        RestoreTarget::Latest => {
+                            match found.catalogue.runs.last().filter(|run| !run.bases.is_empty()) {
+                                Some(run) => plan(&found.catalogue, &RestoreTarget::Lsn(run.range.end)),
+                                None => plan(&found.catalogue, target),
+                            }
+                        }
+                        target => plan(&found.catalogue, target),
+                    };
+                    match planned {
+                        Ok(planned) => return Ok(prepare(source, found, planned, target).await?),
+                        Err(known @ PlanRefusal::AmbiguousName(_)) => return Err(known.into()),
+                        Err(known @ PlanRefusal::Position { .. }) if point.is_some() => {
+                            meant = meant.or(Some((point, known)))
+                        }
+                        Err(other) => refusal = nearer(refusal, other),
                     }
-                    Err(other) => refusal = nearer(refusal, other),
                 }
             }
-        }
-        Err(meant.map_or(refusal, |(_, known)| known).into())
+            Err(meant.map_or(refusal, |(_, known)| known).into())
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::wire::{self, RegionRequest, RegionResponse, printable};
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_model::regions::{RegionPeer, RegionSecret};
@@ -133,27 +134,31 @@ impl RegionLink {
         self.call_peer(&self.peer(region)?, request, deadline).await
     }
 
-    pub async fn call_peer(
-        &self,
-        peer: &RegionPeer,
-        request: (&RegionRequest, &[u8]),
+    pub fn call_peer<'a>(
+        &'a self,
+        peer: &'a RegionPeer,
+        request: (&'a RegionRequest, &'a [u8]),
         deadline: Duration,
-    ) -> Result<RegionReply, CallFailure> {
-        let (reply, connection) = self.exchange(peer, request, deadline).await?;
-        // The other side has answered a stranger, and closes the connection.
-        if !matches!(request.0, RegionRequest::Pair { .. }) {
-            self.give_back(peer, connection);
-        }
-        Ok(reply)
+    ) -> BoxFuture<'a, Result<RegionReply, CallFailure>> {
+        Box::pin(async move {
+            let (reply, connection) = self.exchange(peer, request, deadline).await?;
+            // The other side has answered a stranger, and closes the connection.
+            if !matches!(request.0, RegionRequest::Pair { .. }) {
+                self.give_back(peer, connection);
+            }
+            Ok(reply)
+        })
     }
 
     /// A call after which the connection is the caller's.
-    pub async fn open(
-        &self,
-        region: &str,
-        request: (&RegionRequest, &[u8]),
-    ) -> Result<PeerStream, CallFailure> {
-        self.exchange(&self.peer(region)?, request, QUICK).await.map(|(_, connection)| connection.stream)
+    pub fn open<'a>(
+        &'a self,
+        region: &'a str,
+        request: (&'a RegionRequest, &'a [u8]),
+    ) -> BoxFuture<'a, Result<PeerStream, CallFailure>> {
+        Box::pin(async move {
+            self.exchange(&self.peer(region)?, request, QUICK).await.map(|(_, connection)| connection.stream)
+        })
     }
 
     fn give_back(&self, peer: &RegionPeer, connection: RegionConnection) {

@@ -11,6 +11,7 @@ use crate::wire::RegionResponse::{Later, Refused, Unavailable};
 use crate::wire::{self, DatabaseCall, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RegionRequest, RegionResponse};
 use crate::{checks, exchange, sessions};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quorate_config::token::JoinToken;
 use quorate_model::roster::Fingerprint;
 use quorate_model::{Database, NodeId, PartitionMap, Release, ServerId, SqlError};
@@ -63,8 +64,8 @@ impl Geo {
         self.0.link.invite(name, token, expires_ms).await
     }
 
-    pub async fn pair(&self, name: &str, token: &JoinToken) -> Result<(), SqlError> {
-        self.0.link.pair(name, token).await
+    pub fn pair<'a>(&'a self, name: &'a str, token: &'a JoinToken) -> BoxFuture<'a, Result<(), SqlError>> {
+        Box::pin(self.0.link.pair(name, token))
     }
 
     pub async fn probe(&self) -> BTreeMap<String, RegionProbe> {
@@ -80,20 +81,20 @@ impl Geo {
         orders::check_copies(self.node()?, server, region, sizes).await
     }
 
-    pub async fn switch_problems(&self, server: ServerId) -> Result<Vec<String>, SqlError> {
-        orders::switch_problems(self.node()?, server).await
+    pub fn switch_problems(&self, server: ServerId) -> BoxFuture<'_, Result<Vec<String>, SqlError>> {
+        Box::pin(async move { orders::switch_problems(self.node()?, server).await })
     }
 
-    pub async fn switch(&self, server: ServerId) -> Result<(), SqlError> {
-        orders::switch(self.node()?, server).await
+    pub fn switch(&self, server: ServerId) -> BoxFuture<'_, Result<(), SqlError>> {
+        Box::pin(async move { orders::switch(self.node()?, server).await })
     }
 
-    pub async fn force(&self, server: ServerId) -> Result<Vec<ForcedDatabase>, SqlError> {
-        orders::force(self.node()?, server).await
+    pub fn force(&self, server: ServerId) -> BoxFuture<'_, Result<Vec<ForcedDatabase>, SqlError>> {
+        Box::pin(async move { orders::force(self.node()?, server).await })
     }
 
-    pub async fn rows(&self) -> Result<Vec<GeoRow>, SqlError> {
-        Ok(status::rows(self.node()?).await)
+    pub fn rows(&self) -> BoxFuture<'_, Result<Vec<GeoRow>, SqlError>> {
+        Box::pin(async move { Ok(status::rows(self.node()?).await) })
     }
 
     pub fn gauges(&self) -> Vec<GeoGauges> {

@@ -8,6 +8,7 @@ use crate::types::{LogId, MapProposal, ProposalId};
 use crate::wire::{MapRequest, MapResponse};
 use crate::{MapConfig, MapError, StartError};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
@@ -73,18 +74,23 @@ impl Drop for Inner {
 
 impl MapHandle {
     /// Opens the log. In the background, registers `Service::Raft` and `Service::Map` and joins the group.
-    pub async fn start(config: MapConfig, peers: Arc<dyn PeerNetwork>) -> Result<MapHandle, StartError> {
-        let place = StoreLocation::File(config.dir.join(FILE));
-        MapHandle::start_at(place, config, peers).await
+    pub fn start(
+        config: MapConfig,
+        peers: Arc<dyn PeerNetwork>,
+    ) -> BoxFuture<'static, Result<MapHandle, StartError>> {
+        Box::pin(async move {
+            let place = StoreLocation::File(config.dir.join(FILE));
+            MapHandle::start_at(place, config, peers).await
+        })
     }
 
     /// Like [`MapHandle::start`], on a simulated disk. `config.dir` is not used.
-    pub async fn start_in_memory(
+    pub fn start_in_memory(
         config: MapConfig,
         disk: MemoryDisk,
         peers: Arc<dyn PeerNetwork>,
-    ) -> Result<MapHandle, StartError> {
-        MapHandle::start_at(StoreLocation::Memory(disk), config, peers).await
+    ) -> BoxFuture<'static, Result<MapHandle, StartError>> {
+        Box::pin(MapHandle::start_at(StoreLocation::Memory(disk), config, peers))
     }
 
     async fn start_at(
@@ -256,29 +262,33 @@ impl MapHandle {
     }
 
     /// Has the leader apply a command once, and returns the result. Retries across leader changes.
-    pub async fn propose(&self, command: Command) -> Result<CommandResult, MapError> {
-        let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
-        let id = ProposalId { node: self.0.node, incarnation: self.0.incarnation, number };
-        let question = MapRequest::Propose(Box::new(MapProposal { id, command }));
-        match self.ask(question).await? {
-            MapResponse::Outcome(outcome) => Ok(outcome?),
-            _ => Err(MapError::NoLeader),
-        }
+    pub fn propose(&self, command: Command) -> BoxFuture<'_, Result<CommandResult, MapError>> {
+        Box::pin(async move {
+            let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
+            let id = ProposalId { node: self.0.node, incarnation: self.0.incarnation, number };
+            let question = MapRequest::Propose(Box::new(MapProposal { id, command }));
+            match self.ask(question).await? {
+                MapResponse::Outcome(outcome) => Ok(outcome?),
+                _ => Err(MapError::NoLeader),
+            }
+        })
     }
 
     /// Returns once the local map is at least as new as what was committed when this was called.
-    pub async fn read_barrier(&self) -> Result<(), MapError> {
-        let begun = Instant::now();
-        let MapResponse::Index(index) = self.ask(MapRequest::ReadIndex).await? else {
-            return Err(MapError::NoLeader);
-        };
-        let left = ASK_TIMEOUT.saturating_sub(begun.elapsed());
-        let mut applied = self.0.applied.clone();
-        match timeout(left, applied.wait_for(|applied| at_least(*applied, index))).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(MapError::Stopped),
-            Err(_) => Err(MapError::Timeout(ASK_TIMEOUT)),
-        }
+    pub fn read_barrier(&self) -> BoxFuture<'_, Result<(), MapError>> {
+        Box::pin(async move {
+            let begun = Instant::now();
+            let MapResponse::Index(index) = self.ask(MapRequest::ReadIndex).await? else {
+                return Err(MapError::NoLeader);
+            };
+            let left = ASK_TIMEOUT.saturating_sub(begun.elapsed());
+            let mut applied = self.0.applied.clone();
+            match timeout(left, applied.wait_for(|applied| at_least(*applied, index))).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(_)) => Err(MapError::Stopped),
+                Err(_) => Err(MapError::Timeout(ASK_TIMEOUT)),
+            }
+        })
     }
 
     /// Stops Raft and closes the log. Every acknowledged entry is already on disk.

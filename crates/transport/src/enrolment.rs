@@ -10,6 +10,7 @@ use crate::identity::Identity;
 use crate::verify::{AnyNode, ENROLMENT_ALPN, provider};
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quorate_model::NodeId;
 use quorate_model::roster::Fingerprint;
 use rustls::ClientConfig;
@@ -67,21 +68,23 @@ pub enum EnrolmentError {
 }
 
 /// Makes one call. `deadline` limits the wait for the response.
-pub async fn call(
+pub fn call<'a>(
     address: SocketAddr,
-    trust: &ClusterTrust,
-    body: &[u8],
+    trust: &'a ClusterTrust,
+    body: &'a [u8],
     deadline: Duration,
-) -> Result<EnrolmentReply, EnrolmentError> {
-    let (local, mut stream) =
-        connect(address, client_config(trust).map_err(EnrolmentError::NotConnected)?).await?;
-    let refusal = |why: &str| EnrolmentError::NotConnected(io::Error::other(why));
-    if stream.get_ref().1.alpn_protocol() != Some(ENROLMENT_ALPN) {
-        return Err(refusal("it runs a release before 0.4"));
-    }
-    let node = leaf(stream.get_ref().1.peer_certificates()).and_then(|facts| facts.node);
-    let node = node.ok_or_else(|| refusal("its certificate names no node"))?;
-    Ok(EnrolmentReply { node, local, body: exchange(&mut stream, body, deadline).await? })
+) -> BoxFuture<'a, Result<EnrolmentReply, EnrolmentError>> {
+    Box::pin(async move {
+        let (local, mut stream) =
+            connect(address, client_config(trust).map_err(EnrolmentError::NotConnected)?).await?;
+        let refusal = |why: &str| EnrolmentError::NotConnected(io::Error::other(why));
+        if stream.get_ref().1.alpn_protocol() != Some(ENROLMENT_ALPN) {
+            return Err(refusal("it runs a release before 0.4"));
+        }
+        let node = leaf(stream.get_ref().1.peer_certificates()).and_then(|facts| facts.node);
+        let node = node.ok_or_else(|| refusal("its certificate names no node"))?;
+        Ok(EnrolmentReply { node, local, body: exchange(&mut stream, body, deadline).await? })
+    })
 }
 
 /// Also returns this machine's address.

@@ -13,6 +13,7 @@ use crate::region::RegionHandler;
 use crate::{CallError, Handler, PeerStream, RpcError, Service, StreamHandler, StreamKind};
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId, Release};
 use std::collections::BTreeMap;
@@ -218,8 +219,8 @@ impl Peers {
     }
 
     /// Serves other nodes until `stop`, then closes all incoming connections.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
-        server::serve(self, listener, stop).await;
+    pub fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(server::serve(self, listener, stop))
     }
 
     pub(crate) fn identity(&self) -> &Identity {

@@ -10,6 +10,7 @@ use crate::scram::{ChannelBindingMode, Exchange, MECHANISM, MECHANISM_PLUS, Scra
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use metrics::counter;
 use quorate_clock::boot_now;
 use quorate_model::{ServerId, SqlError, TlsRule};
@@ -41,30 +42,33 @@ pub struct Claim<'a> {
 
 impl Door {
     /// Ends before AuthenticationOk.
-    pub async fn check_password(
-        &self,
-        client: &mut Stream,
-        visitor: &Visitor,
-        claim: Claim<'_>,
-    ) -> Result<(), LoginFailure> {
-        let Claim { server, role, verifier, rule } = claim;
-        let proof =
-            visitor.in_time(exchange(client, verifier, visitor.channel.end_point.as_deref(), rule)).await?;
-        let role = role.chars().take(quorate_model::map::MAX_NAME).collect::<String>();
-        let pause = self.record_login(visitor.ip(), server, &role, proof.is_some())?;
-        if !pause.is_zero() {
-            visitor.while_placed(tokio::time::sleep(pause).map(Ok)).await?;
-        }
-        let Some(proof) = proof else {
-            let error =
-                SqlError::wrong_password(format!("password authentication failed for user \"{role}\""))
-                    .fatal();
-            let hint = server.map(
-                |_| "Check the user name, the password, and that the database is of the user's logical server.",
-            );
-            return Err(SqlError { hint: hint.map(str::to_owned), ..error }.into());
-        };
-        visitor.while_placed(ask(client, SASL_FINAL, proof.as_bytes())).await
+    pub fn check_password<'a>(
+        &'a self,
+        client: &'a mut Stream,
+        visitor: &'a Visitor,
+        claim: Claim<'a>,
+    ) -> BoxFuture<'a, Result<(), LoginFailure>> {
+        Box::pin(async move {
+            let Claim { server, role, verifier, rule } = claim;
+            let proof = visitor
+                .in_time(exchange(client, verifier, visitor.channel.end_point.as_deref(), rule))
+                .await?;
+            let role = role.chars().take(quorate_model::map::MAX_NAME).collect::<String>();
+            let pause = self.record_login(visitor.ip(), server, &role, proof.is_some())?;
+            if !pause.is_zero() {
+                visitor.while_placed(tokio::time::sleep(pause).map(Ok)).await?;
+            }
+            let Some(proof) = proof else {
+                let error =
+                    SqlError::wrong_password(format!("password authentication failed for user \"{role}\""))
+                        .fatal();
+                let hint = server.map(
+                    |_| "Check the user name, the password, and that the database is of the user's logical server.",
+                );
+                return Err(SqlError { hint: hint.map(str::to_owned), ..error }.into());
+            };
+            visitor.while_placed(ask(client, SASL_FINAL, proof.as_bytes())).await
+        })
     }
 
     /// Counts an attempt, and returns the pause before its answer.

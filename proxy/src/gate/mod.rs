@@ -38,6 +38,7 @@ pub use registry::Gates;
 use crate::codec::gate_message::StreamEnd;
 use crate::known_catalog::KnownCatalog;
 use crate::session_handle::SessionHandle;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use postmaster::ProbeCache;
 use queries::GateQueries;
@@ -282,13 +283,13 @@ impl Gate {
 
     /// For a switchover: sessions leave at the end of their transaction; those that have not after `drain` are cut.
     /// Afterwards the gate is held and has no sessions.
-    pub async fn drain(&self, drain: Duration) -> DrainResult {
-        self.drain_or(drain, true).await
+    pub fn drain(&self, drain: Duration) -> BoxFuture<'_, DrainResult> {
+        Box::pin(self.drain_or(drain, true))
     }
 
     /// Like [`Gate::drain`], but opens again instead of cutting a session. `cut` then counts those that remained.
-    pub async fn try_drain(&self, drain: Duration) -> DrainResult {
-        self.drain_or(drain, false).await
+    pub fn try_drain(&self, drain: Duration) -> BoxFuture<'_, DrainResult> {
+        Box::pin(self.drain_or(drain, false))
     }
 
     async fn drain_or(&self, drain: Duration, may_cut: bool) -> DrainResult {

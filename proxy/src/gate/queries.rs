@@ -6,6 +6,7 @@
 use crate::pipe::simulated::instances;
 use crate::protocol::cancelled_commit::is_cancelled_wait_routine;
 use crate::session_facts::BackendFacts;
+use futures::future::BoxFuture;
 use quorate_model::configuration::CLOSE_SETTINGS_VIEW;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
@@ -132,39 +133,44 @@ pub(super) async fn connect(
     connect_as("quorate", generation, socket, database).await
 }
 
-pub(super) async fn connect_as(
-    user: &str,
+pub(super) fn connect_as<'a>(
+    user: &'a str,
     generation: u64,
-    socket: &Path,
-    database: &str,
-) -> Result<GateConnection, GateQueryError> {
-    let mut config = tokio_postgres::Config::new();
-    // A tenant's event triggers must not run as the superuser, nor its monitors read the daemon's statements.
-    let own =
-        if user == "quorate" { "-c session_replication_role=replica -c track_activities=off" } else { "" };
-    config.user(user).dbname(database).application_name("quorate gate").options(format!(
-        "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
-         -c default_transaction_read_only=off -c local_preload_libraries= -c idle_session_timeout=0 \
-         -c idle_in_transaction_session_timeout=0 {own}"
-    ));
-    let heard = Arc::<HeardNotices>::default();
-    let (path, failed) =
-        (socket.join(".s.PGSQL.5432"), |error: std::io::Error| GateQueryError(error.to_string()));
-    let client = match instances() {
-        Some(instances) => {
-            let (stream, _) = instances.connect(&path).map_err(failed)?;
-            let (client, connection) = config.connect_raw(stream, NoTls).await?;
-            listen(connection, Arc::clone(&heard));
-            client
-        }
-        None => {
-            let (client, connection) =
-                config.connect_raw(connect_unlinked(&path).await.map_err(failed)?, NoTls).await?;
-            listen(connection, Arc::clone(&heard));
-            client
-        }
-    };
-    Ok(GateConnection { generation, client, heard })
+    socket: &'a Path,
+    database: &'a str,
+) -> BoxFuture<'a, Result<GateConnection, GateQueryError>> {
+    Box::pin(async move {
+        let mut config = tokio_postgres::Config::new();
+        // A tenant's event triggers must not run as the superuser, nor its monitors read the daemon's statements.
+        let own = if user == "quorate" {
+            "-c session_replication_role=replica -c track_activities=off"
+        } else {
+            ""
+        };
+        config.user(user).dbname(database).application_name("quorate gate").options(format!(
+            "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
+             -c default_transaction_read_only=off -c local_preload_libraries= -c idle_session_timeout=0 \
+             -c idle_in_transaction_session_timeout=0 {own}"
+        ));
+        let heard = Arc::<HeardNotices>::default();
+        let (path, failed) =
+            (socket.join(".s.PGSQL.5432"), |error: std::io::Error| GateQueryError(error.to_string()));
+        let client = match instances() {
+            Some(instances) => {
+                let (stream, _) = instances.connect(&path).map_err(failed)?;
+                let (client, connection) = config.connect_raw(stream, NoTls).await?;
+                listen(connection, Arc::clone(&heard));
+                client
+            }
+            None => {
+                let (client, connection) =
+                    config.connect_raw(connect_unlinked(&path).await.map_err(failed)?, NoTls).await?;
+                listen(connection, Arc::clone(&heard));
+                client
+            }
+        };
+        Ok(GateConnection { generation, client, heard })
+    })
 }
 
 /// Drives the connection.

@@ -6,6 +6,7 @@ use super::paths::SOCKET_NAME;
 use super::session::within;
 use super::settings::SUPERUSER;
 use super::wal::Segments;
+use futures::future::BoxFuture;
 use postgres_protocol::escape::escape_literal;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
@@ -89,22 +90,27 @@ impl Instance {
     }
 
     /// A superuser's session, which ends with the client.
-    pub async fn backup_session(&self) -> Result<Client, InstanceError> {
-        const WHAT: &str = "connecting for a base backup";
-        let sockets = &self.inner.paths.sockets;
-        within(WHAT, DEADLINE, async {
-            let stream = quorate_transport::connect_unlinked(&sockets.join(SOCKET_NAME)).await;
-            let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
-            let mut config = Config::new();
-            config.user(SUPERUSER).dbname(maintenance_database(sockets)).application_name("quorate_backup");
-            let connected = config
-                .options("-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0")
-                .connect_raw(stream, NoTls)
-                .await;
-            let (client, connection) = connected.map_err(|error| InstanceError::sql(WHAT, &error))?;
-            tokio::spawn(connection);
-            Ok(client)
+    pub fn backup_session(&self) -> BoxFuture<'_, Result<Client, InstanceError>> {
+        Box::pin(async move {
+            const WHAT: &str = "connecting for a base backup";
+            let sockets = &self.inner.paths.sockets;
+            within(WHAT, DEADLINE, async {
+                let stream = quorate_transport::connect_unlinked(&sockets.join(SOCKET_NAME)).await;
+                let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
+                let mut config = Config::new();
+                config
+                    .user(SUPERUSER)
+                    .dbname(maintenance_database(sockets))
+                    .application_name("quorate_backup");
+                let connected = config
+                    .options("-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=0")
+                    .connect_raw(stream, NoTls)
+                    .await;
+                let (client, connection) = connected.map_err(|error| InstanceError::sql(WHAT, &error))?;
+                tokio::spawn(connection);
+                Ok(client)
+            })
+            .await
         })
-        .await
     }
 }

@@ -4,7 +4,7 @@
 use super::error::InstanceError;
 use super::paths::SOCKET_NAME;
 use super::settings::SUPERUSER;
-use futures::future::poll_fn;
+use futures::future::{BoxFuture, poll_fn};
 use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_model::tenants::maintenance_database;
@@ -85,43 +85,45 @@ impl SqlSession {
         SqlSession::connect(user, maintenance_database(sockets), application, sockets, purpose).await
     }
 
-    async fn connect(
-        user: &str,
-        database: &str,
-        application: &str,
-        sockets: &Path,
+    fn connect<'a>(
+        user: &'a str,
+        database: &'a str,
+        application: &'a str,
+        sockets: &'a Path,
         purpose: SqlPurpose,
-    ) -> Result<SqlSession, InstanceError> {
-        const WHAT: &str = "connecting to the instance";
-        let stream = connect_unlinked(&sockets.join(SOCKET_NAME)).await;
-        let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
-        // A tenant's event triggers must not run as the superuser.
-        let no_triggers = if user == SUPERUSER { " -c session_replication_role=replica" } else { "" };
-        let (client, mut connection) = Config::new()
-            .user(user)
-            .dbname(database)
-            .application_name(application)
-            .options(purpose.options() + no_triggers)
-            .connect_raw(stream, NoTls)
-            .await
-            .map_err(|e| InstanceError::sql(WHAT, &e))?;
-        let warnings = Arc::new(Mutex::new(Vec::new()));
-        let heard = warnings.clone();
-        // Notices are delivered before the result that follows them, so a caller with the result sees them.
-        let driver = tokio::spawn(async move {
-            while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-                if let AsyncMessage::Notice(notice) = message
-                    && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")
-                {
-                    // A tenant's function can warn without end.
-                    let mut heard = heard.lock();
-                    if heard.len() < MAX_WARNINGS {
-                        heard.push(notice.message().chars().take(MAX_WARNING_CHARS).collect());
+    ) -> BoxFuture<'a, Result<SqlSession, InstanceError>> {
+        Box::pin(async move {
+            const WHAT: &str = "connecting to the instance";
+            let stream = connect_unlinked(&sockets.join(SOCKET_NAME)).await;
+            let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
+            // A tenant's event triggers must not run as the superuser.
+            let no_triggers = if user == SUPERUSER { " -c session_replication_role=replica" } else { "" };
+            let (client, mut connection) = Config::new()
+                .user(user)
+                .dbname(database)
+                .application_name(application)
+                .options(purpose.options() + no_triggers)
+                .connect_raw(stream, NoTls)
+                .await
+                .map_err(|e| InstanceError::sql(WHAT, &e))?;
+            let warnings = Arc::new(Mutex::new(Vec::new()));
+            let heard = warnings.clone();
+            // Notices are delivered before the result that follows them, so a caller with the result sees them.
+            let driver = tokio::spawn(async move {
+                while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
+                    if let AsyncMessage::Notice(notice) = message
+                        && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")
+                    {
+                        // A tenant's function can warn without end.
+                        let mut heard = heard.lock();
+                        if heard.len() < MAX_WARNINGS {
+                            heard.push(notice.message().chars().take(MAX_WARNING_CHARS).collect());
+                        }
                     }
                 }
-            }
-        });
-        Ok(SqlSession { client, warnings, prepared: Default::default(), driver })
+            });
+            Ok(SqlSession { client, warnings, prepared: Default::default(), driver })
+        })
     }
 
     /// Runs statements and returns the rows of all of them.

@@ -7,6 +7,7 @@ use crate::context::AdminContext;
 use crate::execute::Executor;
 use crate::identity::{DATABASE, PGBOUNCER_DATABASE};
 use crate::statements::passwords::MAX_PASSWORD_BYTES;
+use futures::future::BoxFuture;
 use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
 use quorate_proxy::codec::startup::Startup;
@@ -126,32 +127,41 @@ impl AdminServer {
     }
 
     /// Serves until `stop`, which also closes all connections.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
-        let server = self.clone();
-        let report = async move { server.port.report_failures(|| server.context.map()).await };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(report));
-        while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-            let Some((tcp, peer)) = or_pause(accepted).await else { continue };
-            let _ = SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
-            let _ = tcp.set_nodelay(true);
-            tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(
-                tcp.into(),
-                Some(peer),
-                None,
-            )));
-        }
+    pub fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let server = self.clone();
+            let report = async move { server.port.report_failures(|| server.context.map()).await };
+            tokio::spawn(stop.clone().run_until_cancelled_owned(report));
+            while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+                let Some((tcp, peer)) = or_pause(accepted).await else { continue };
+                let _ =
+                    SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
+                let _ = tcp.set_nodelay(true);
+                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(
+                    tcp.into(),
+                    Some(peer),
+                    None,
+                )));
+            }
+        })
     }
 
     /// Like [`AdminServer::serve`], for the [socket](super::socket).
-    pub async fn serve_socket(self: Arc<Self>, listener: UnixListener, stop: CancellationToken) {
-        while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-            let Some((stream, _)) = or_pause(accepted).await else { continue };
-            let (Ok(caller), Ok(stream)) = (stream.peer_cred(), LocalStream::try_from(stream)) else {
-                continue;
-            };
-            let connection = self.clone().connection(stream.into(), None, Some(caller.uid()));
-            tokio::spawn(stop.clone().run_until_cancelled_owned(connection));
-        }
+    pub fn serve_socket(
+        self: Arc<Self>,
+        listener: UnixListener,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+                let Some((stream, _)) = or_pause(accepted).await else { continue };
+                let (Ok(caller), Ok(stream)) = (stream.peer_cred(), LocalStream::try_from(stream)) else {
+                    continue;
+                };
+                let connection = self.clone().connection(stream.into(), None, Some(caller.uid()));
+                tokio::spawn(stop.clone().run_until_cancelled_owned(connection));
+            }
+        })
     }
 
     /// A `uid` comes from the kernel, and needs no password.

@@ -127,7 +127,9 @@ pub fn spec_of(words: &[&str]) -> Option<&'static StatementSpec> {
     STATEMENTS.iter().find(|spec| spec.words == words)
 }
 
-pub const STATEMENTS: &[StatementSpec] = &[
+/// All statements of the admin port. As a `const`, the table and the code behind it would be compiled again in every
+/// crate that names it.
+pub static STATEMENTS: &[StatementSpec] = &[
     show_nodes::SPEC,
     show_status::SPEC,
     show_load::LOAD,

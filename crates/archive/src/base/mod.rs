@@ -67,13 +67,15 @@ pub struct TakenBase {
 }
 
 /// It may be cancelled. Retention deletes the packs of a backup that did not end.
-pub async fn take(
-    branch: &Branch,
+pub fn take<'a>(
+    branch: &'a Branch,
     source: BaseSource,
-    progress: &watch::Sender<BaseProgress>,
-) -> ArchiveResult<TakenBase> {
-    let taken = tokio::time::timeout(BACKUP_LIMIT, take_in_time(branch, source, progress)).await;
-    taken.unwrap_or_else(|_| Err(ArchiveError::Source("the backup took longer than a day".to_owned())))
+    progress: &'a watch::Sender<BaseProgress>,
+) -> BoxFuture<'a, ArchiveResult<TakenBase>> {
+    Box::pin(async move {
+        let taken = tokio::time::timeout(BACKUP_LIMIT, take_in_time(branch, source, progress)).await;
+        taken.unwrap_or_else(|_| Err(ArchiveError::Source("the backup took longer than a day".to_owned())))
+    })
 }
 
 async fn take_in_time(

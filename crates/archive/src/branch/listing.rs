@@ -8,6 +8,7 @@ use crate::planner::{RestoreTarget, plan};
 use crate::store::ListedFile;
 use crate::timelines::Timelines;
 use chrono::TimeDelta;
+use futures::future::BoxFuture;
 use quorate_model::Lsn;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -122,38 +123,48 @@ impl Branch {
         Ok(log)
     }
 
-    async fn list(&self, part: &str, after: Option<&str>) -> ArchiveResult<Vec<StoredObject>> {
-        let parse = |ListedFile { path, bytes, stored }| {
-            let stem = path.strip_suffix(self.ending());
-            let name = ObjectName::parse(&format!("{part}/{}", stem.unwrap_or(&path)), self.facts.segments)?;
-            (name.has_content() == stem.is_some()).then_some(StoredObject { name, bytes, stored })
-        };
-        self.store.list_as(&format!("{}/{part}", self.folder), after, usize::MAX, parse).await
+    fn list<'a>(
+        &'a self,
+        part: &'a str,
+        after: Option<&'a str>,
+    ) -> BoxFuture<'a, ArchiveResult<Vec<StoredObject>>> {
+        Box::pin(async move {
+            let parse = |ListedFile { path, bytes, stored }| {
+                let stem = path.strip_suffix(self.ending());
+                let name =
+                    ObjectName::parse(&format!("{part}/{}", stem.unwrap_or(&path)), self.facts.segments)?;
+                (name.has_content() == stem.is_some()).then_some(StoredObject { name, bytes, stored })
+            };
+            self.store.list_as(&format!("{}/{part}", self.folder), after, usize::MAX, parse).await
+        })
     }
 
     /// The listing may have begun behind the history file of `from`.
-    async fn catalogue_of(
+    fn catalogue_of(
         &self,
         objects: Vec<StoredObject>,
         from: Option<SegmentId>,
-    ) -> ArchiveResult<Catalogue> {
-        let mut histories = BTreeSet::from_iter(objects.iter().filter_map(|object| match object.name {
-            ObjectName::History(timeline) => Some(timeline),
-            _ => None,
-        }));
-        histories.extend(from.map(|from| from.timeline).filter(|first| *first > Timelines::FIRST.current()));
-        // A damaged one counts as missing, so that the log before it can still be restored.
-        let mut timelines = None;
-        while let (None, Some(timeline)) = (&timelines, histories.pop_last()) {
-            timelines = match self.get(&ObjectName::History(timeline)).await {
-                Ok(file) => Timelines::parse(timeline, &file),
-                Err(error) if error.is_loss() => None,
-                Err(ArchiveError::NoKey(_)) if self.opens_newest_log(&objects).await => None,
-                Err(error) => return Err(error),
-            };
-        }
-        let (segments, timelines) = (self.facts.segments, timelines.unwrap_or(Timelines::FIRST));
-        Ok(blocking(move || Catalogue::new(segments, timelines, objects)).await)
+    ) -> BoxFuture<'_, ArchiveResult<Catalogue>> {
+        Box::pin(async move {
+            let mut histories = BTreeSet::from_iter(objects.iter().filter_map(|object| match object.name {
+                ObjectName::History(timeline) => Some(timeline),
+                _ => None,
+            }));
+            histories
+                .extend(from.map(|from| from.timeline).filter(|first| *first > Timelines::FIRST.current()));
+            // A damaged one counts as missing, so that the log before it can still be restored.
+            let mut timelines = None;
+            while let (None, Some(timeline)) = (&timelines, histories.pop_last()) {
+                timelines = match self.get(&ObjectName::History(timeline)).await {
+                    Ok(file) => Timelines::parse(timeline, &file),
+                    Err(error) if error.is_loss() => None,
+                    Err(ArchiveError::NoKey(_)) if self.opens_newest_log(&objects).await => None,
+                    Err(error) => return Err(error),
+                };
+            }
+            let (segments, timelines) = (self.facts.segments, timelines.unwrap_or(Timelines::FIRST));
+            Ok(blocking(move || Catalogue::new(segments, timelines, objects)).await)
+        })
     }
 
     /// If so, the keys are the right ones.

@@ -12,6 +12,7 @@ use crate::names::{BaseId, ObjectName};
 use crate::planner::RestorePlan;
 use crate::timelines::Timelines;
 use crate::upstream::{Standby, UpstreamEnd, WalFeed, WalSink};
+use futures::future::BoxFuture;
 use quorate_model::Lsn;
 use quorate_model::Timeline;
 use std::path::Path;
@@ -35,11 +36,17 @@ pub struct Restore {
 
 impl Restore {
     /// Finds where the log ends, which takes a segment or two of it.
-    pub async fn prepare(branch: Branch, catalogue: Catalogue, plan: RestorePlan) -> ArchiveResult<Restore> {
-        let catalogue = Arc::new(catalogue);
-        let end = stop::find(&branch, &catalogue, &plan).await?;
-        let (timelines, replayed) = (catalogue.timelines.until(end), watch::Sender::default());
-        Ok(Restore { timelines, branch, catalogue, plan, end, replayed })
+    pub fn prepare(
+        branch: Branch,
+        catalogue: Catalogue,
+        plan: RestorePlan,
+    ) -> BoxFuture<'static, ArchiveResult<Restore>> {
+        Box::pin(async move {
+            let catalogue = Arc::new(catalogue);
+            let end = stop::find(&branch, &catalogue, &plan).await?;
+            let (timelines, replayed) = (catalogue.timelines.until(end), watch::Sender::default());
+            Ok(Restore { timelines, branch, catalogue, plan, end, replayed })
+        })
     }
 
     pub fn plan(&self) -> &RestorePlan {
@@ -68,51 +75,57 @@ impl Restore {
 
     /// Fills an empty directory that only the caller can write. The caller then flushes it, gives it to the instance's
     /// user and writes its configuration. Returns the base that was used: an older one, if the plan's is damaged.
-    pub async fn lay_out(
-        &self,
-        data: &Path,
-        progress: &watch::Sender<RestoreProgress>,
-    ) -> ArchiveResult<BaseId> {
-        files::check_empty(data).await?;
-        let (mut base, mut older) = (self.plan.base, self.plan.older_bases.iter());
-        loop {
-            let attempt = async {
-                let manifest = self.whole_manifest(base).await?;
-                files::write(&self.branch, manifest, &self.timelines, data, progress).await
-            };
-            let error = match attempt.await {
-                Ok(()) => return Ok(base),
-                Err(error) => error,
-            };
-            files::clear(data).await?;
-            let Some(next) = older.next().filter(|_| error.is_unreadable()) else { return Err(error) };
-            tracing::warn!(%error, "restoring from an older base backup");
-            base = *next;
-        }
+    pub fn lay_out<'a>(
+        &'a self,
+        data: &'a Path,
+        progress: &'a watch::Sender<RestoreProgress>,
+    ) -> BoxFuture<'a, ArchiveResult<BaseId>> {
+        Box::pin(async move {
+            files::check_empty(data).await?;
+            let (mut base, mut older) = (self.plan.base, self.plan.older_bases.iter());
+            loop {
+                let attempt = async {
+                    let manifest = self.whole_manifest(base).await?;
+                    files::write(&self.branch, manifest, &self.timelines, data, progress).await
+                };
+                let error = match attempt.await {
+                    Ok(()) => return Ok(base),
+                    Err(error) => error,
+                };
+                files::clear(data).await?;
+                let Some(next) = older.next().filter(|_| error.is_unreadable()) else { return Err(error) };
+                tracing::warn!(%error, "restoring from an older base backup");
+                base = *next;
+            }
+        })
     }
 
     /// Is the standby's primary until it is dropped, or the archive fails. After that it can be called again.
     /// It asks for no password, so only the instance may be able to reach the socket.
-    pub async fn serve(&self, listener: &UnixListener) -> ArchiveError {
-        let mut accepted = listener.accept().await;
-        loop {
-            let mut standby = match accepted {
-                Ok((socket, _)) => Standby::new(socket),
-                Err(source) => return ArchiveError::File { path: "the upstream's socket".into(), source },
-            };
-            let serve = async {
-                standby.read_startup().await?;
-                standby.serve(self).await
-            };
-            // A standby has one connection, so a new one replaces it, however that has got stuck.
-            accepted = tokio::select! {
-                next = listener.accept() => next,
-                Err(end) = serve => match end {
-                    UpstreamEnd::Feed(error) => return error,
-                    UpstreamEnd::StandbyLeft => listener.accept().await,
-                },
-            };
-        }
+    pub fn serve<'a>(&'a self, listener: &'a UnixListener) -> BoxFuture<'a, ArchiveError> {
+        Box::pin(async move {
+            let mut accepted = listener.accept().await;
+            loop {
+                let mut standby = match accepted {
+                    Ok((socket, _)) => Standby::new(socket),
+                    Err(source) => {
+                        return ArchiveError::File { path: "the upstream's socket".into(), source };
+                    }
+                };
+                let serve = async {
+                    standby.read_startup().await?;
+                    standby.serve(self).await
+                };
+                // A standby has one connection, so a new one replaces it, however that has got stuck.
+                accepted = tokio::select! {
+                    next = listener.accept() => next,
+                    Err(end) = serve => match end {
+                        UpstreamEnd::Feed(error) => return error,
+                        UpstreamEnd::StandbyLeft => listener.accept().await,
+                    },
+                };
+            }
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use super::{ArchiveStore, REREAD_PAUSE, failure, in_time};
 use crate::error::{ArchiveError, ArchiveResult};
 use crate::names::Moment;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use object_store::ObjectStore;
 use object_store::path::Path;
 use std::ops::ControlFlow;
@@ -31,8 +32,8 @@ struct Position {
 
 impl ArchiveStore {
     /// Everything below a small folder, in no order.
-    pub(crate) async fn list(&self, folder: &str) -> ArchiveResult<Vec<ListedFile>> {
-        self.list_as(folder, None, usize::MAX, Some).await
+    pub(crate) fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, ArchiveResult<Vec<ListedFile>>> {
+        Box::pin(self.list_as(folder, None, usize::MAX, Some))
     }
 
     /// At most `most` of what `keep` makes of the files whose names sort behind `after`.

@@ -10,6 +10,7 @@ use crate::names::Moment;
 use address::{StoreAddress, StoreKind};
 use bytes::Bytes;
 use credentials::StoreCredentials;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 pub use listing::ListedFile;
 use object_store::path::Path;
@@ -51,13 +52,13 @@ pub(crate) enum PutKind {
 
 /// Reads a store on behalf of a cluster that may not reach it.
 pub trait StoreReader: Send + Sync + 'static {
-    fn get<'a>(&'a self, path: &'a str) -> futures::future::BoxFuture<'a, ArchiveResult<Bytes>>;
+    fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ArchiveResult<Bytes>>;
     /// The files below `folder` whose names sort behind `after`.
     fn list<'a>(
         &'a self,
         folder: &'a str,
         after: Option<&'a str>,
-    ) -> futures::future::BoxFuture<'a, ArchiveResult<Vec<ListedFile>>>;
+    ) -> BoxFuture<'a, ArchiveResult<Vec<ListedFile>>>;
 }
 
 /// With whether it sends checksums.
@@ -162,32 +163,35 @@ impl ArchiveStore {
     }
 
     /// Reads the credentials each time, so that a renewed file needs no restart.
-    async fn connect(&self) -> ArchiveResult<Connection> {
-        if self.reader.is_some() {
-            return Err(ArchiveError::Address("another region's archive can only be read".to_owned()));
-        }
-        let (address, environment) = (self.address.clone(), self.environment.clone());
-        if self.is_marked {
-            self.check_mounted(DATABASES).await?;
-        } else if let Some(root) = self.lacking("").await? {
-            return Err(ArchiveError::Address(format!("the directory {root} does not exist")));
-        }
-        let (former, checksums) =
-            (self.connection.lock().clone(), self.sends_checksums.load(Ordering::Relaxed));
-        let connection = blocking(move || match (StoreCredentials::read(&address, &environment), former) {
-            (Ok(found), Some(former)) if found == former.0 && checksums == former.2 => Ok(former),
-            (Ok(found), _) => clients::build(&address, &found, &environment, checksums)
-                .map(|client| (found, client, checksums)),
-            // The file may be half written. If the former ones have expired, the store says so.
-            (Err(error), Some(former)) => {
-                tracing::debug!(%error, "going on with the former credentials");
-                Ok(former)
+    fn connect(&self) -> BoxFuture<'_, ArchiveResult<Connection>> {
+        Box::pin(async move {
+            if self.reader.is_some() {
+                return Err(ArchiveError::Address("another region's archive can only be read".to_owned()));
             }
-            (Err(error), None) => Err(error),
-        });
-        let connection = connection.await?;
-        *self.connection.lock() = Some(connection.clone());
-        Ok(connection)
+            let (address, environment) = (self.address.clone(), self.environment.clone());
+            if self.is_marked {
+                self.check_mounted(DATABASES).await?;
+            } else if let Some(root) = self.lacking("").await? {
+                return Err(ArchiveError::Address(format!("the directory {root} does not exist")));
+            }
+            let (former, checksums) =
+                (self.connection.lock().clone(), self.sends_checksums.load(Ordering::Relaxed));
+            let connection =
+                blocking(move || match (StoreCredentials::read(&address, &environment), former) {
+                    (Ok(found), Some(former)) if found == former.0 && checksums == former.2 => Ok(former),
+                    (Ok(found), _) => clients::build(&address, &found, &environment, checksums)
+                        .map(|client| (found, client, checksums)),
+                    // The file may be half written. If the former ones have expired, the store says so.
+                    (Err(error), Some(former)) => {
+                        tracing::debug!(%error, "going on with the former credentials");
+                        Ok(former)
+                    }
+                    (Err(error), None) => Err(error),
+                });
+            let connection = connection.await?;
+            *self.connection.lock() = Some(connection.clone());
+            Ok(connection)
+        })
     }
 
     fn locate(&self, path: &str) -> Path {
@@ -211,15 +215,22 @@ impl ArchiveStore {
         self.create_as(PutKind::Confirmed, path, content).await
     }
 
-    pub(crate) async fn create_as(&self, kind: PutKind, path: &str, content: Bytes) -> ArchiveResult<bool> {
-        let had_checksum = self.sends_checksums.load(Ordering::Relaxed);
-        match self.put(kind, path, content.clone()).await {
-            Err(ArchiveError::Store { why, .. }) if why.contains(LACKS_CHECKSUM) => {
-                self.sends_checksums.store(!had_checksum, Ordering::Relaxed);
-                self.put(kind, path, content).await
+    pub(crate) fn create_as<'a>(
+        &'a self,
+        kind: PutKind,
+        path: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, ArchiveResult<bool>> {
+        Box::pin(async move {
+            let had_checksum = self.sends_checksums.load(Ordering::Relaxed);
+            match self.put(kind, path, content.clone()).await {
+                Err(ArchiveError::Store { why, .. }) if why.contains(LACKS_CHECKSUM) => {
+                    self.sends_checksums.store(!had_checksum, Ordering::Relaxed);
+                    self.put(kind, path, content).await
+                }
+                stored => stored,
             }
-            stored => stored,
-        }
+        })
     }
 
     async fn put(&self, kind: PutKind, path: &str, content: Bytes) -> ArchiveResult<bool> {
@@ -252,30 +263,34 @@ impl ArchiveStore {
         }
     }
 
-    pub async fn get(&self, path: &str) -> ArchiveResult<Bytes> {
-        if let Some(reader) = &self.reader {
-            return self.patiently(|| reader.get(path)).await;
-        }
-        let get = async |client: Arc<dyn ObjectStore>, place: Path| match client.get(&place).await? {
-            found if found.meta.size > OBJECT_LIMIT_BYTES => Ok(None),
-            found => found.bytes().await.map(Some),
-        };
-        self.patiently(|| self.call(path, get))
-            .await?
-            .ok_or_else(|| ArchiveError::damaged(path, "it is larger than any object"))
+    pub fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, ArchiveResult<Bytes>> {
+        Box::pin(async move {
+            if let Some(reader) = &self.reader {
+                return self.patiently(|| reader.get(path)).await;
+            }
+            let get = async |client: Arc<dyn ObjectStore>, place: Path| match client.get(&place).await? {
+                found if found.meta.size > OBJECT_LIMIT_BYTES => Ok(None),
+                found => found.bytes().await.map(Some),
+            };
+            self.patiently(|| self.call(path, get))
+                .await?
+                .ok_or_else(|| ArchiveError::damaged(path, "it is larger than any object"))
+        })
     }
 
     /// An object that is gone already is no error.
-    pub(crate) async fn delete(&self, paths: Vec<String>) -> ArchiveResult<()> {
-        const AT_ONCE: usize = 8;
-        let delete = |path: String| async move {
-            let delete = async |client: Arc<dyn ObjectStore>, place: Path| client.delete(&place).await;
-            match self.call(&path, delete).await {
-                Err(ArchiveError::Missing(_)) => Ok(()),
-                done => done,
-            }
-        };
-        futures::stream::iter(paths).map(delete).buffer_unordered(AT_ONCE).try_collect().await
+    pub(crate) fn delete(&self, paths: Vec<String>) -> BoxFuture<'_, ArchiveResult<()>> {
+        Box::pin(async move {
+            const AT_ONCE: usize = 8;
+            let delete = |path: String| async move {
+                let delete = async |client: Arc<dyn ObjectStore>, place: Path| client.delete(&place).await;
+                match self.call(&path, delete).await {
+                    Err(ArchiveError::Missing(_)) => Ok(()),
+                    done => done,
+                }
+            };
+            futures::stream::iter(paths).map(delete).buffer_unordered(AT_ONCE).try_collect().await
+        })
     }
 
     /// Leaves an object by which other nodes can tell that they reach the same store.

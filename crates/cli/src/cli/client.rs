@@ -5,6 +5,7 @@ use super::trust::{BoundChannel, tls_config};
 use super::{CommonArgs, exit, progress};
 use anyhow::{anyhow, bail};
 use clap::Args;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use quorate_admin::result::ColumnType;
 use quorate_admin::{STALE_MAP, parser, socket};
@@ -57,11 +58,13 @@ pub struct AdminConnection {
 }
 
 impl AdminConnection {
-    pub async fn open(args: &ClientArgs) -> anyhow::Result<AdminConnection> {
-        match args.url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {
-            Some(url) => AdminConnection::open_url(url, args.ca_file.as_deref()).await,
-            None => AdminConnection::open_socket(&args.common.config).await,
-        }
+    pub fn open(args: &ClientArgs) -> BoxFuture<'_, anyhow::Result<AdminConnection>> {
+        Box::pin(async move {
+            match args.url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {
+                Some(url) => AdminConnection::open_url(url, args.ca_file.as_deref()).await,
+                None => AdminConnection::open_socket(&args.common.config).await,
+            }
+        })
     }
 
     async fn open_socket(config: &Path) -> anyhow::Result<AdminConnection> {

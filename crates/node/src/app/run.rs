@@ -17,6 +17,7 @@ use crate::rotation::steps::SecretUsers;
 use crate::watchdog::Watchdog;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
+use futures::future::BoxFuture;
 use quorate_clock::unix_ms;
 use quorate_console::ConsoleSlot;
 use quorate_model::{Capacity, TlsRule};
@@ -49,7 +50,12 @@ pub const CONTROL_THREADS: &str = "control";
 pub struct Unstartable(pub(super) String);
 
 /// Runs until SIGTERM or SIGINT, or until the node is removed from its cluster or ordered to restart.
-pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
+pub fn run(config: Config, first_database: Option<FirstDatabase>) -> BoxFuture<'static, anyhow::Result<()>> {
+    // Boxing compiles the daemon in this crate. The body of an `async fn` is compiled where it is awaited.
+    Box::pin(run_until_stopped(config, first_database))
+}
+
+async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
     // `leave` begins the handover, and `stop` ends everything.
     let stop = CancellationToken::new();
