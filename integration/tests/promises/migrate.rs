@@ -66,6 +66,7 @@ fn a_server_moves_into_one_node_and_out_again() {
         says(&quorate(cluster, "status").await?, &["one copy"])?;
         moves_in_and_out(cluster, None, None).await?;
         an_outdated_pg_dump_is_refused(cluster).await?;
+        tables_of_an_extension_are_not_lost(cluster).await?;
 
         let (app, admin) = (cluster.nodes()[0].app().with_database(DEMO_DATABASE), cluster.admin().await?);
         app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS n").await?;
@@ -73,6 +74,29 @@ fn a_server_moves_into_one_node_and_out_again() {
         ensure!(psql(&app.url(), "INSERT INTO kept VALUES (8); SELECT sum(n) FROM kept").await? == "15");
         Ok(())
     });
+}
+
+/// pg_dump leaves out a table that was added to an extension, as pgmq does with its queues.
+async fn tables_of_an_extension_are_not_lost(cluster: &Cluster) -> anyhow::Result<()> {
+    let source = plain(None).await?;
+    let import = format!("import {} --server acme --offline", socket_url(&source, "postgres", "postgres"));
+    let url = socket_url(&source, "postgres", "app");
+    let members = "BEGIN; CREATE EXTENSION tcn; CREATE TABLE early (job int); ALTER EXTENSION tcn ADD TABLE early; COMMIT; \
+        CREATE TABLE late AS SELECT 1 AS job; ALTER EXTENSION tcn ADD TABLE late; \
+        CREATE SEQUENCE numbers; ALTER EXTENSION tcn ADD SEQUENCE numbers;";
+    psql(&url, members).await?;
+    says(
+        &quorate(cluster, &import).await?,
+        &["would not be copied: public.late, public.numbers", "nothing was changed"],
+    )?;
+
+    // Only the copy shows that the extension's script does not create the table of the same transaction.
+    psql(&url, "ALTER EXTENSION tcn DROP TABLE late; ALTER EXTENSION tcn DROP SEQUENCE numbers;").await?;
+    let refused = quorate(cluster, &import).await?;
+    says(&refused, &["public.early: missing"])?;
+    ensure!(!refused.success, "{refused:?}");
+    let accepted = quorate(cluster, &format!("{import} --skip-extension-data tcn")).await?;
+    says(&accepted, &["are not compared: public.early", "All 2 rows are as at the source"])
 }
 
 /// The source gets the column option of later minor releases, which only their pg_dump leaves out.
@@ -206,6 +230,12 @@ async fn moves_in_and_out(cluster: &Cluster, from: Option<u32>, own: Option<u32>
         "a text that is not rewritten",
     )?;
     acme.run("ALTER ROLE postgres PASSWORD 'mine'").await?;
+    acme.run("CREATE EXTENSION tcn").await?;
+    acme.run("CREATE TABLE queue AS SELECT 1 AS job; ALTER EXTENSION tcn ADD TABLE queue").await?;
+    let refused = quorate(cluster, &export).await?;
+    says(&refused, &["a dump would lack them or their rows: public.queue"])?;
+    ensure!(!refused.success && !cluster.directory().join("none").exists(), "{refused:?}");
+    acme.run("ALTER EXTENSION tcn DROP TABLE queue").await?;
 
     let (file, elsewhere) = (cluster.directory().join("acme.sql"), plain(own).await?);
     says(

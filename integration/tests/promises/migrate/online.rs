@@ -55,7 +55,12 @@ fn an_import_follows_through_a_failover_and_cuts_over() {
         let (source, admin) = (plain(None).await?, cluster.admin().await?);
         let (import, copy) = import_of(cluster, &source);
         psql(&source.url(), UNFOLLOWED).await?;
+        let queue = "BEGIN; CREATE EXTENSION tcn; CREATE TABLE queue AS SELECT 1 AS job; \
+            ALTER EXTENSION tcn ADD TABLE queue; COMMIT;";
+        psql(&socket_url(&source, "postgres", "app"), queue).await?;
         let ledger = ledger_on(&[source.endpoint()]).await?;
+        says(&quorate(cluster, &import).await?, &["have not arrived: public.queue: missing"])?;
+        let import = format!("{import} --skip-extension-data tcn");
         says(
             &quorate(cluster, &import).await?,
             &["lack a key are copied: public.keyless", "follow it until"],

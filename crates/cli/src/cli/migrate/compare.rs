@@ -1,9 +1,10 @@
 //! Compares the rows, sequences and large objects of a database with its source's.
 
+use super::extension_tables::{self, ExtensionTableContents};
 use super::login::ProgramLogin;
 use super::plan::PlannedDatabase;
 use super::programs::{ClientPrograms, LongStep};
-
+use anyhow::Context;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PG_CLASS: u32 = 1259;
@@ -38,6 +39,14 @@ pub async fn compare(
     // Each table in a transaction of its own, since one would run out of locks.
     let as_reader = format!("SET lo_compat_privileges = on; SET ROLE {reader};\n{sums}");
     let (source, target) = (source.to(&database.source.name), target.to(&database.name));
+    let script = PLAIN_OUTPUT.to_owned() + &extension_tables::contents_script(&database.skipped_extensions);
+    let wanted: Vec<ExtensionTableContents> = programs.rows(&source, &script, drop).await?;
+    if !wanted.is_empty() {
+        let found: Vec<ExtensionTableContents> =
+            programs.rows(&target, &format!("SET ROLE {reader};\n{script}"), drop).await?;
+        extension_tables::check_copy(&wanted, &found, "drop that database at the target")
+            .with_context(|| format!("database {}", database.name))?;
+    }
     let schema = &database.source.schema;
     let is_counted = |text: &str| text.starts_with("TABLE ") || text.starts_with("SEQUENCE ");
     let total = schema.0.iter().filter(|entry| entry.is_object() && is_counted(&entry.text)).count() + 1;

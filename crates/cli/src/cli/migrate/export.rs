@@ -1,7 +1,10 @@
 //! `quorate export`: `pg_dumpall` of a logical server, for an operator who does not know its passwords.
 
+use super::compare::PLAIN_OUTPUT;
+use super::extension_tables::{self, ExtensionDataArgs, ExtensionTableContents};
 use super::findings::some_of;
 use super::login::ProgramLogin;
+use super::plan::MAINTENANCE;
 use super::programs::{ClientPrograms, LongStep, ProgramArgs, ProgramEvent, run};
 use super::reader::with_reader;
 use super::target::TargetArgs;
@@ -17,6 +20,8 @@ pub struct ExportArgs {
     /// with --pg-bin. It holds the hashes of the passwords, so only its owner can read it.
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    extension_data: ExtensionDataArgs,
     #[command(flatten)]
     programs: ProgramArgs,
     #[command(flatten)]
@@ -42,14 +47,36 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
                 some_of(&members)
             ));
         }
-        with_reader(&programs, login, async |reader| dump(&programs, login, reader, &names, &file).await)
-            .await
+        with_reader(&programs, login, async |reader| {
+            dump(&programs, login, reader, &names, &file).await?;
+            check_extension_tables(&programs, login, reader, &names, &args.extension_data.skipped).await
+        })
+        .await
     };
     server.as_admin("quorate export", work).await?;
     file.as_file().sync_all()?;
     let size = file.persist(&args.file)?.metadata()?.len().div_ceil(1_000_000);
     let name = args.file.display();
     say(&format!("Wrote {name}, {size} MB. To restore it, run as a superuser: psql -f {name} postgres"));
+    Ok(())
+}
+
+/// Runs after the dump, so that it also sees a table that was added to an extension meanwhile.
+async fn check_extension_tables(
+    programs: &ClientPrograms,
+    login: &ProgramLogin,
+    reader: &str,
+    databases: &[String],
+    skipped: &[String],
+) -> anyhow::Result<()> {
+    let script = format!("{PLAIN_OUTPUT}SET ROLE {reader};\n{}", extension_tables::contents_script(skipped));
+    for name in databases.iter().map(String::as_str).filter(|name| *name != MAINTENANCE).chain([MAINTENANCE])
+    {
+        let tables = programs.rows::<ExtensionTableContents>(&login.to(name), &script, drop).await;
+        tables
+            .and_then(|tables| extension_tables::check_dump(&tables))
+            .with_context(|| format!("database {name}"))?;
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@ mod compare;
 mod contents;
 mod copy;
 mod export;
+mod extension_tables;
 mod findings;
 mod import;
 mod login;

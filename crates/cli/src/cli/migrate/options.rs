@@ -1,5 +1,6 @@
 //! The options of `quorate import`.
 
+use super::extension_tables::ExtensionDataArgs;
 use super::programs::ProgramArgs;
 use super::target::TargetArgs;
 use anyhow::{Context, bail};
@@ -86,6 +87,8 @@ pub struct ImportChoices {
     /// Leave out the objects that cannot be created here, and all that depends on them, tables too.
     #[arg(long)]
     pub skip_unsupported: bool,
+    #[command(flatten)]
+    pub extension_data: ExtensionDataArgs,
 }
 
 impl ImportChoices {

@@ -1,6 +1,7 @@
 //! Decides what of a source is imported, and finds what stands in the way or will be dropped.
 
 use super::contents::{ObjectId, Omission};
+use super::extension_tables;
 use super::findings::FindingKind::{Dropped, Note, Obstacle};
 use super::findings::{ImportFindings, some_of};
 use super::options::ImportChoices;
@@ -35,6 +36,8 @@ pub struct PlannedDatabase {
     pub name: String,
     pub source: SourceDatabase,
     pub unsupported: BTreeSet<ObjectId>,
+    /// The extensions whose tables the user has agreed to lose.
+    pub skipped_extensions: Vec<String>,
     pub has_own_locale: bool,
 }
 
@@ -277,7 +280,22 @@ impl Planner<'_> {
         let has_own_locale = name != MAINTENANCE && self.locales(&source, &subject);
         let unsupported = self.unsupported(&source, &subject);
         self.others(&source, &subject);
-        self.plan.databases.push(PlannedDatabase { name, source, unsupported, has_own_locale });
+        let omitted = source.objects.extensions.iter().filter(|one| unsupported.contains(&one.id));
+        let mut skipped_extensions = self.choices.extension_data.skipped.clone();
+        skipped_extensions.extend(omitted.map(|one| one.name.clone()));
+        extension_tables::add_findings(
+            &source.extension_tables,
+            &skipped_extensions,
+            &subject,
+            &mut self.plan.findings,
+        );
+        self.plan.databases.push(PlannedDatabase {
+            name,
+            source,
+            unsupported,
+            skipped_extensions,
+            has_own_locale,
+        });
     }
 
     fn lacking<'a>(&self, locales: impl IntoIterator<Item = &'a String>, uses_icu: bool) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Reads what a source holds.
 
 use super::contents::{DumpContents, ObjectId};
+use super::extension_tables::{self, ExtensionTable};
 use super::login::ProgramLogin;
 use super::options::ImportChoices;
 use super::programs::{ClientPrograms, ProgramEvent, run};
@@ -96,6 +97,8 @@ pub struct SourceDatabase {
     #[serde(skip)]
     pub objects: SourceObjects,
     #[serde(skip)]
+    pub extension_tables: Vec<ExtensionTable>,
+    #[serde(skip)]
     pub schema: DumpContents,
 }
 
@@ -166,6 +169,10 @@ pub async fn databases(
     {
         let (login, place) = (login.to(&database.name), format!("database {}", database.name));
         database.objects = programs.row(&login, &query).await.with_context(|| place.clone())?;
+        database.extension_tables = programs
+            .rows(&login, &extension_tables::catalog_query(), drop)
+            .await
+            .with_context(|| place.clone())?;
         if database.objects.unreadable.is_empty() {
             database.schema = schema(programs, &login, directory).await.context(place)?;
             refuse_outdated_dump(programs, &directory.join(SCHEMA_FILE)).await?;

@@ -1,6 +1,7 @@
 //! `quorate upgrade-database`: an online import from a database into one of a later major, which then takes its place.
 
 use super::copy::DatabaseCopier;
+use super::extension_tables::ExtensionDataArgs;
 use super::findings::FindingKind::Obstacle;
 use super::findings::some_of;
 use super::import::with_hint_to_repeat;
@@ -46,6 +47,8 @@ pub struct UpgradeDatabaseArgs {
     /// Leave out the objects that cannot be created, and all that depends on them, tables too.
     #[arg(long)]
     skip_unsupported: bool,
+    #[command(flatten)]
+    extension_data: ExtensionDataArgs,
     #[command(flatten)]
     work: WorkArgs,
     #[command(flatten)]
@@ -207,8 +210,13 @@ async fn examine(
     databases.retain(|one| one.name == name);
     let mut server = SourceServer { major, databases, ..SourceServer::default() };
     let (rename, skip_unsupported) = (vec![(name.to_owned(), copy.to_owned())], args.skip_unsupported);
-    let choices =
-        ImportChoices { rename, skip_unsupported, allow_extensions: true, ..ImportChoices::default() };
+    let choices = ImportChoices {
+        rename,
+        skip_unsupported,
+        allow_extensions: true,
+        extension_data: args.extension_data.clone(),
+        ..ImportChoices::default()
+    };
     survey::databases(origin.programs, source, (&mut server, &choices), directory).await?;
     let facts = super::target::TargetFacts { databases: Default::default(), ..origin.facts.clone() };
     let mut plan = plan(server, &facts, &choices, &Default::default());

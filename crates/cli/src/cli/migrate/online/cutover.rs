@@ -168,6 +168,7 @@ impl OnlineImport<'_> {
                 );
             }
             link.check_definitions().await?;
+            link.check_extension_tables().await?;
             link.follows_within(Duration::MAX).await?;
             let rows = rest::copy_rest(link, &self.copier.directory.join(&link.name), is_closed).await?;
             ensure!(

@@ -2,6 +2,7 @@
 
 use super::OnlineImport;
 use crate::cli::migrate::compare::{PLAIN_OUTPUT, RELATIONS, omitted_relations};
+use crate::cli::migrate::extension_tables::{self, ExtensionTableContents};
 use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::LongStep;
 use crate::cli::migrate::session::PsqlSession;
@@ -101,6 +102,13 @@ impl<'a> DatabaseLink<'a> {
              the same changes in the copy, by GRANT LOGIN, and give --redefined"
         );
         Ok(())
+    }
+
+    /// The tables and sequences of extensions are neither followed nor copied in the cutover.
+    pub async fn check_extension_tables(&mut self) -> anyhow::Result<()> {
+        let script = extension_tables::contents_script(&self.database.skipped_extensions);
+        let (wanted, found) = self.read_both::<ExtensionTableContents>(&script).await?;
+        extension_tables::check_copy(&wanted, &found, "give --abort")
     }
 
     /// Changes when `ALTER … USING` rewrites a table's values, which neither replication nor the definitions show.

@@ -87,6 +87,7 @@ impl OnlineImport<'_> {
             link.source.run(&link::record_definitions(&link.name, database)).await?;
         }
         link.check_definitions().await?;
+        link.check_extension_tables().await?;
         link.catch_up().await?;
         let generation = link.generation().await?;
         let comparison = verify::verify(self, &mut link).await?;

@@ -1,0 +1,182 @@
+//! Refuses to lose the tables and sequences that belong to extensions.
+//!
+//! pg_dump writes only `CREATE EXTENSION` for them, and the rows that the extension has marked as its configuration.
+//! That loses a table that became a member later, such as a queue of pgmq, and any other row that was written since.
+
+use super::findings::FindingKind::{Dropped, Note, Obstacle};
+use super::findings::{ImportFindings, some_of};
+use anyhow::ensure;
+use clap::Args;
+use quorate_proxy::sql::server::literal;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+const TABLES: &str = include_str!("extension_tables.sql");
+const DETACH: &str = "detach what was added to an extension with ALTER EXTENSION … DROP TABLE or DROP SEQUENCE, so that \
+    it is copied";
+const SKIP: &str = "accept the loss with --skip-extension-data EXTENSION";
+
+#[derive(Args, Clone, Default)]
+pub struct ExtensionDataArgs {
+    /// Go on although tables or sequences that belong to this extension, or rows in them, are not copied. May be repeated.
+    #[arg(long = "skip-extension-data", value_name = "EXTENSION")]
+    pub skipped: Vec<String>,
+}
+
+/// What the catalog says about a table or sequence of an extension.
+#[derive(Deserialize)]
+pub struct ExtensionTable {
+    name: String,
+    extension: String,
+    /// The extension has marked it as configuration, so pg_dump copies its rows.
+    is_dumped: bool,
+    is_readable: bool,
+    /// It is known to have become a member after `CREATE EXTENSION`.
+    was_added: bool,
+}
+
+/// Of a configuration table, only the rows that pg_dump copies are counted.
+#[derive(Clone, Deserialize)]
+pub struct ExtensionTableContents {
+    name: String,
+    /// The version of the extension.
+    version: String,
+    is_dumped: bool,
+    /// Its owner, and the transaction that made it a member, are those of the extension's scripts.
+    is_from_script: bool,
+    rows: u64,
+    sum: String,
+    has_only_script_rows: bool,
+}
+
+/// A query that prints each [`ExtensionTable`].
+pub fn catalog_query() -> String {
+    format!("SELECT to_jsonb(tables) - 'contents' FROM ({TABLES}) tables ORDER BY name;")
+}
+
+/// A script that prints the [`ExtensionTableContents`] of all extensions but the `skipped` ones.
+pub fn contents_script(skipped: &[String]) -> String {
+    let names = Vec::from_iter(skipped.iter().map(|name| literal(name))).join(", ");
+    format!(
+        "SELECT contents FROM ({TABLES}) tables WHERE extension <> ALL (ARRAY[{names}]::name[]) ORDER BY name \\gexec\n"
+    )
+}
+
+/// Adds what is known before anything is copied.
+pub fn add_findings(
+    tables: &[ExtensionTable],
+    skipped: &[String],
+    subject: &str,
+    findings: &mut ImportFindings,
+) {
+    let mut groups = BTreeMap::<_, Vec<String>>::new();
+    for table in tables {
+        let finding = if skipped.contains(&table.extension) {
+            (Dropped, "these may be missing or lack rows, and are not compared", DETACH.to_owned())
+        } else if table.was_added {
+            (Obstacle, "these were added to it, and would not be copied", format!("{DETACH}, or {SKIP}"))
+        } else if !table.is_readable {
+            let remedy = format!("at the source, let this login read them, or {SKIP}");
+            (Obstacle, "this login cannot read all rows of these", remedy)
+        } else if !table.is_dumped {
+            let text = "these are not copied, so the command fails unless CREATE EXTENSION restores them";
+            (Note, text, DETACH.to_owned())
+        } else {
+            continue;
+        };
+        groups.entry((&table.extension, finding)).or_default().push(table.name.clone());
+    }
+    for ((extension, (kind, text, remedy)), names) in groups {
+        findings.add(
+            kind,
+            subject,
+            format!("of the extension {extension}, {text}: {}", some_of(&names)),
+            remedy,
+        );
+    }
+}
+
+/// Fails unless the copy has all that the source has. `discard` tells the user how to get rid of the copy.
+pub fn check_copy(
+    source: &[ExtensionTableContents],
+    copy: &[ExtensionTableContents],
+    discard: &str,
+) -> anyhow::Result<()> {
+    let copies = BTreeMap::from_iter(copy.iter().map(|table| (&table.name, table)));
+    let differences = Vec::from_iter(source.iter().filter_map(|table| {
+        let difference = difference(table, copies.get(&table.name).copied())?;
+        Some(format!("{}: {difference}", table.name))
+    }));
+    ensure!(
+        differences.is_empty(),
+        "tables or sequences that belong to extensions have not arrived: {}; hint: {discard}, {DETACH}, and begin \
+         again. Or make the same changes in the copy, or {SKIP}",
+        some_of(&differences)
+    );
+    Ok(())
+}
+
+fn difference(source: &ExtensionTableContents, copy: Option<&ExtensionTableContents>) -> Option<String> {
+    let Some(copy) = copy else { return Some("missing".to_owned()) };
+    // A script may write other values each time, such as the date, and another version of it other rows.
+    let is_untouched = source.has_only_script_rows && !source.is_dumped;
+    if is_untouched && source.version != copy.version {
+        None
+    } else if source.rows != copy.rows {
+        Some(format!("{} rows, not {}", copy.rows, source.rows))
+    } else {
+        (source.sum != copy.sum && !is_untouched).then(|| "other values".to_owned())
+    }
+}
+
+/// Fails if a dump would lack something. An export has no copy to compare with, so the tables' history decides.
+pub fn check_dump(tables: &[ExtensionTableContents]) -> anyhow::Result<()> {
+    let is_restored = |table: &ExtensionTableContents| {
+        table.is_from_script && (table.is_dumped || table.has_only_script_rows)
+    };
+    let lost =
+        Vec::from_iter(tables.iter().filter(|table| !is_restored(table)).map(|table| table.name.clone()));
+    ensure!(
+        lost.is_empty(),
+        "these belong to extensions, and a dump would lack them or their rows: {}; hint: {DETACH}, or {SKIP}",
+        some_of(&lost)
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn installed(version: &str, rows: u64, sum: &str) -> ExtensionTableContents {
+        ExtensionTableContents {
+            name: "public.units".to_owned(),
+            version: version.to_owned(),
+            is_dumped: false,
+            is_from_script: true,
+            rows,
+            sum: sum.to_owned(),
+            has_only_script_rows: true,
+        }
+    }
+
+    #[test]
+    fn only_what_a_script_has_written_may_differ() {
+        let untouched = installed("1", 3, "7");
+        let written = ExtensionTableContents { has_only_script_rows: false, ..untouched.clone() };
+        let configuration = ExtensionTableContents { is_dumped: true, ..untouched.clone() };
+        for (source, copy, expected) in [
+            (&untouched, None, Some("missing")),
+            (&untouched, Some(installed("1", 3, "8")), None),
+            (&untouched, Some(installed("2", 4, "8")), None),
+            (&untouched, Some(installed("1", 4, "8")), Some("4 rows, not 3")),
+            (&written, Some(installed("1", 3, "7")), None),
+            (&written, Some(installed("2", 3, "8")), Some("other values")),
+            (&configuration, Some(installed("2", 2, "8")), Some("2 rows, not 3")),
+        ] {
+            assert_eq!(difference(source, copy.as_ref()).as_deref(), expected);
+        }
+        assert!(check_dump(&[untouched, configuration]).is_ok());
+        assert!(check_dump(&[written]).is_err());
+    }
+}
