@@ -4,59 +4,85 @@
 //! current release adds needs a check: it is used once the map [supports](crate::PartitionMap::supports) its [`Feature`].
 
 macro_rules! features {
-    ($($(#[$doc:meta])* $name:ident: $major:literal, $minor:literal, replayed: $is_replayed:literal;)*) => {
+    (
+        replayed { $($(#[$replayed_doc:meta])* $replayed:ident: $replayed_major:literal, $replayed_minor:literal;)* }
+        temporary { $($(#[$doc:meta])* $name:ident: $major:literal, $minor:literal;)* }
+    ) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
+            $($(#[$replayed_doc])* $replayed,)*
             $($(#[$doc])* $name,)*
         }
 
+        // Like `PartitionMap::supports`, this is for other crates only.
+        #[cfg(not(test))]
         impl Feature {
             pub fn release(self) -> Release {
                 match self {
+                    $(Feature::$replayed => ReplayedFeature::$replayed.release(),)*
                     $(Feature::$name => Release { major: $major, minor: $minor },)*
                 }
             }
         }
 
+        /// The only features that this crate, and therefore `PartitionMap::apply`, can check.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum ReplayedFeature {
+            $($replayed,)*
+        }
+
+        impl ReplayedFeature {
+            pub(crate) fn release(self) -> Release {
+                match self {
+                    $(ReplayedFeature::$replayed => Release { major: $replayed_major, minor: $replayed_minor },)*
+                }
+            }
+        }
+
         $(const _: () = assert!(
-            $is_replayed || $major == Release::CURRENT.major && $minor == Release::CURRENT.minor,
+            $major == Release::CURRENT.major && $minor == Release::CURRENT.minor,
             concat!("every peer has ", stringify!($name), ": delete the feature and its checks"),
         );)*
     };
 }
 
-// A feature is replayed if `PartitionMap::apply` checks it. Those stay, because stored logs must give the same map.
 features! {
-    /// `FORCE RECOVER` of a database whose elected primary waits for its voters.
-    RecoveryWhilePromoting: 0, 3, replayed: true;
-    /// More than 10,000 databases.
-    ManyDatabases: 0, 6, replayed: true;
-    /// Snapshots of named sections.
-    SnapshotSections: 0, 9, replayed: false;
-    /// PostgreSQL's parameters for a cluster, a tier, a server or a database, and `memory`.
-    Parameters: 0, 9, replayed: false;
-    /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
-    FailoverSettings: 0, 9, replayed: false;
-    /// Scrubs, the repair of damaged replicas, the guard against wraparound, databases that begin with two replicas,
-    /// and archives that outlast a change of credentials or their cluster.
-    Repair: 0, 9, replayed: false;
-    /// New secrets for all nodes.
-    Rotation: 0, 9, replayed: false;
-    /// Budgets of logical servers, and their daily usage.
-    Budgets: 0, 9, replayed: false;
-    /// Pairing with other clusters.
-    Regions: 0, 9, replayed: false;
-    /// The admin login's further rights, databases that list each other, reads and listeners that outlast a primary, and
-    /// databases with one copy.
-    Applications: 0, 9, replayed: false;
-    /// Databases that sleep.
-    Sleep: 0, 9, replayed: false;
-    /// Deployment units, and a server that is created with settings.
-    Units: 0, 9, replayed: false;
-    /// Tokens for the HTTP API.
-    ApiTokens: 0, 9, replayed: false;
-    /// Logical replication, and online imports.
-    ChangeStreams: 0, 9, replayed: false;
+    // `PartitionMap::apply` checks these features. They stay, because a stored log must always give the same map.
+    replayed {
+        /// `FORCE RECOVER` of a database whose elected primary waits for its voters.
+        RecoveryWhilePromoting: 0, 3;
+        /// More than 10,000 databases.
+        ManyDatabases: 0, 6;
+        /// Scrubs, the repair of damaged replicas, the guard against wraparound, databases that begin with two replicas,
+        /// and archives that outlast a change of credentials or their cluster.
+        Repair: 0, 9;
+    }
+    // These features and their checks are deleted in the next release.
+    temporary {
+        /// Snapshots of named sections.
+        SnapshotSections: 0, 9;
+        /// PostgreSQL's parameters for a cluster, a tier, a server or a database, and `memory`.
+        Parameters: 0, 9;
+        /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
+        FailoverSettings: 0, 9;
+        /// New secrets for all nodes.
+        Rotation: 0, 9;
+        /// Budgets of logical servers, and their daily usage.
+        Budgets: 0, 9;
+        /// Pairing with other clusters.
+        Regions: 0, 9;
+        /// The admin login's further rights, databases that list each other, reads and listeners that outlast a primary, and
+        /// databases with one copy.
+        Applications: 0, 9;
+        /// Databases that sleep.
+        Sleep: 0, 9;
+        /// Deployment units, and a server that is created with settings.
+        Units: 0, 9;
+        /// Tokens for the HTTP API.
+        ApiTokens: 0, 9;
+        /// Logical replication, and online imports.
+        ChangeStreams: 0, 9;
+    }
 }
 
 /// The part of a version that determines protocol support.

@@ -6,7 +6,8 @@ use crate::backups::{
     ArchiveContents, ArchiveId, ArchiveLife, ArchiveNote, ArchivePlace, ArchiveRecord, BackupCommand,
     MAX_ARCHIVES_OF_SERVER, MAX_NAMED_POINTS, RequestedJobKind, WrappedKeys, is_same_store,
 };
-use crate::{CommandError, CommandResult, DatabaseId, Facts, Feature, PartitionMap, Phase, ServerId};
+use crate::release::ReplayedFeature;
+use crate::{CommandError, CommandResult, DatabaseId, Facts, PartitionMap, Phase, ServerId};
 use std::collections::BTreeMap;
 
 type Applied = Result<CommandResult, CommandError>;
@@ -134,7 +135,7 @@ impl PartitionMap {
         new: Option<(ArchivePlace, uuid::Uuid)>,
         now_ms: u64,
     ) -> Result<(), CommandError> {
-        if self.supports(Feature::Repair) {
+        if self.supports_replayed(ReplayedFeature::Repair) {
             self.follow_address(id)?;
         }
         let database = self.database(id)?;
@@ -187,7 +188,7 @@ impl PartitionMap {
             && database.current.k == 1;
         let unfinished =
             Some(database.current.voters.clone()).filter(|voters| is_finishable && !voters.is_empty());
-        // Its commits were archived before it slept.
+        // No voter of a sleeping database runs. Its archive may still lack commits: see `slept_unarchived`.
         let unfinished = unfinished.or_else(|| (is_dropped && database.is_asleep()).then(Default::default));
         for archive in Vec::from_iter(self.backups.of(id).map(|record| record.id)) {
             let Ok(record) = self.archive_mut(archive) else { continue };

@@ -2,10 +2,11 @@
 
 use crate::map::MAX_ENDED_OPERATIONS;
 use crate::operation::{MAX_KEY, may_force_recover};
+use crate::release::ReplayedFeature;
 use crate::{
-    BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Feature,
-    NodeId, Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase,
-    Replica, ReplicaId, ReplicaState, SwitchoverOptions, TenantCommand,
+    BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId,
+    Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Replica,
+    ReplicaId, ReplicaState, SwitchoverOptions, TenantCommand,
 };
 
 /// A fact of a database: its latest patient switchover, with the options.
@@ -296,7 +297,7 @@ impl PartitionMap {
     ) -> Result<CommandResult, CommandError> {
         let database = self.database(id)?;
         let target = self.full_name(database);
-        may_force_recover(database, self.supports(Feature::RecoveryWhilePromoting))
+        may_force_recover(database, self.supports_replayed(ReplayedFeature::RecoveryWhilePromoting))
             .map_err(|reason| CommandError::WrongPhase(format!("database \"{target}\": {reason}")))?;
         if let Some(node) = candidate {
             if !self.nodes.contains_key(&node) {

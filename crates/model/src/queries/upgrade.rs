@@ -57,7 +57,8 @@ fn set(name: String, value: String) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Feature, NodeId, NodeRecord};
+    use crate::release::ReplayedFeature;
+    use crate::{NodeId, NodeRecord};
 
     fn register(map: &mut PartitionMap, id: u64, version: &str) {
         let record = NodeRecord { version: version.to_owned(), ..NodeRecord::sample(NodeId(id)) };
@@ -72,9 +73,10 @@ mod tests {
         map.apply(map.hold_release().unwrap()).unwrap();
         register(map, 2, "0.9.0");
         assert_eq!(map.hold_release(), None, "a resumed upgrade keeps the older hold");
-        assert!(map.supports(Feature::ManyDatabases) && !map.supports(Feature::SnapshotSections));
+        assert!(map.supports_replayed(ReplayedFeature::ManyDatabases));
+        assert!(!map.supports_replayed(ReplayedFeature::Repair));
         map.apply(end_hold()).unwrap();
-        assert!(map.supports(Feature::SnapshotSections));
+        assert!(map.supports_replayed(ReplayedFeature::Repair));
     }
 
     #[test]
