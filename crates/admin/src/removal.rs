@@ -2,6 +2,7 @@
 
 use super::context::AdminContext;
 use quorate_fleet::Layout;
+use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::removal::last_safe_copy;
@@ -25,6 +26,7 @@ pub async fn check_removal(
     };
     let runs = reachability.answering.contains(&node);
     check_copies(map, node, &reports)?;
+    check_dropped(map, node, &reachability.answering)?;
     let stays = |other: &&NodeId| **other != node && !map.is_leaving(**other);
     let voters: BTreeSet<NodeId> = reachability.voters.iter().filter(stays).copied().collect();
     let missing = &voters - &reachability.answering;
@@ -71,13 +73,38 @@ pub async fn check_replacement(
     map: &PartitionMap,
     node: NodeId,
 ) -> Result<(), SqlError> {
-    if context.reachability().await.answering.contains(&node) {
+    let answering = context.reachability().await.answering;
+    if answering.contains(&node) {
         let name = map.name_of(node);
         return Err(SqlError::wrong_state(format!("{name} is running, so it is not replaced")).hint(
             format!("stop it first, or join under another name and then run \"quorate remove {name}\""),
         ));
     }
-    check_copies(map, node, &context.reports_by_node().await)
+    check_copies(map, node, &context.reports_by_node().await)?;
+    check_dropped(map, node, &answering)
+}
+
+/// A dropped database is purged with any of its nodes. This refuses that while an undrop could still save commits that
+/// the backups lack.
+fn check_dropped(map: &PartitionMap, node: NodeId, answering: &BTreeSet<NodeId>) -> Result<(), SqlError> {
+    let can_undrop = |database: &Database| {
+        let members = database.members();
+        let nodes = members.iter().filter_map(|member| database.node_of(*member));
+        2 * nodes.filter(|node| answering.contains(node)).count() > members.len()
+    };
+    let mut purged =
+        map.tenants.dropped.values().filter(|kept| kept.has_copy_on(node)).map(|kept| &kept.record);
+    let at_risk = purged
+        .find(|database| map.unstored_end(database.id) == Some(UnstoredEnd::Whole) && can_undrop(database));
+    let Some(database) = at_risk else { return Ok(()) };
+    let name = map.full_name(database);
+    let message = format!(
+        "the dropped database {name} would be purged with {}, and its backups lack its last commits",
+        map.name_of(node)
+    );
+    let which = format!("DATABASE {name} ID {}", database.id);
+    Err(SqlError::wrong_state(message)
+        .hint(format!("UNDROP {which} keeps them. PURGE {which} KEEP BACKUPS gives them up.")))
 }
 
 fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Result<(), SqlError> {

@@ -36,9 +36,7 @@ impl ArchiveLabel {
         ArchiveLabel {
             place: record.place.clone(),
             ended: match &record.life {
-                ArchiveLife::Ended { at_ms, unfinished, .. } => {
-                    Some((*at_ms, unfinished.as_ref().is_some_and(|voters| voters.is_empty())))
-                }
+                ArchiveLife::Ended { at_ms, .. } => Some((*at_ms, map.complete_until_ms(record).is_some())),
                 _ => None,
             },
             description: database.and_then(|database| DatabaseDescription::of(map, database)),

@@ -14,7 +14,7 @@ use quorate_archive::names::{Moment, ObjectName, moment};
 use quorate_archive::planner::{PlanRefusal, RestorePlan, RestoreTarget, plan};
 use quorate_archive::restore::Restore;
 use quorate_model::Lsn;
-use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord};
+use quorate_model::backups::{ArchivePlace, ArchiveRecord};
 use std::fmt;
 
 #[derive(Debug, thiserror::Error)]
@@ -74,12 +74,7 @@ pub struct FoundRestore {
 
 impl ArchiveSource {
     pub fn of(record: &ArchiveRecord) -> ArchiveSource {
-        let complete_until = match &record.life {
-            ArchiveLife::Ended { at_ms, unfinished: Some(voters), .. } if voters.is_empty() => {
-                Some(moment(*at_ms as i64 * 1_000))
-            }
-            _ => None,
-        };
+        let complete_until = record.complete_until_ms().map(|at_ms| moment(at_ms as i64 * 1_000));
         ArchiveSource {
             place: record.place.clone(),
             server: record.server.clone(),

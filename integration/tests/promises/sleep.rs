@@ -250,6 +250,65 @@ fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
     });
 }
 
+/// Inserts a row while the store is away, makes `demo.app` give its memory to `demo.busy`, and drops it in its sleep.
+async fn drop_with_unarchived_row(cluster: &Cluster, admin: &AdminClient, row: u32) -> anyhow::Result<()> {
+    let port = cluster.nodes()[0].app();
+    let [store, away] = ["archive/databases", "away"].map(|name| cluster.demo_dir().join(name));
+    let writer = port.session().await?;
+    writer.run("BEGIN").await?;
+    admin.rows_within("SLEEP DATABASE demo.busy", HEAL_LIMIT).await?;
+    admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
+    std::fs::rename(&store, &away)?;
+    writer.run(&format!("INSERT INTO kept VALUES ({row}); COMMIT")).await?;
+    admin.until_row("SHOW STATUS", &[("detail", "SHOW BACKUPS")], HEAL_LIMIT).await?;
+    let busy = port.with_database("busy").session().await?;
+    busy.run("BEGIN").await?;
+    asleep(cluster, admin).await?;
+    admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
+    std::fs::rename(&away, &store)?;
+    admin.rows("ALTER CLUSTER RESET awake_memory").await?;
+    busy.run("COMMIT").await
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
+    with_cluster(ClusterOptions { archive: true, ..three_nodes() }, async |cluster| {
+        let admin = cluster.admin().await?;
+        let port = cluster.nodes()[0].app();
+        let was_warned =
+            || admin.session.take_notices().iter().any(|notice| notice.message().contains("last commits"));
+        port.session().await?.run("CREATE TABLE kept (n int)").await?;
+        admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
+        backups::wait_state(&admin, "demo.busy", "ok").await?;
+        backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
+
+        // The undrop brings the first row into the archive. The second row never gets there.
+        drop_with_unarchived_row(cluster, &admin, 1).await?;
+        admin.rows_within("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
+        admin.until_row("SHOW STATUS", &[("severity", "ok")], HEAL_LIMIT).await?;
+        backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
+        drop_with_unarchived_row(cluster, &admin, 2).await?;
+        admin.rows_within("SLEEP DATABASE demo.busy", HEAL_LIMIT).await?;
+        admin.run_operation("DROP DATABASE demo.busy", HEAL_LIMIT).await?;
+        for statement in ["DROP SERVER demo", "REMOVE NODE n3"] {
+            let (code, text) = admin.expect_error(statement).await?;
+            ensure!(code == "55000" && text.contains("demo.app") && text.contains("last commits"), "{text}");
+        }
+        ensure!(was_warned(), "DROP DATABASE gave no warning");
+        admin.rows("PURGE DATABASE demo.app KEEP BACKUPS").await?;
+        ensure!(was_warned(), "PURGE DATABASE gave no warning");
+        admin.rows("DROP SERVER demo").await?;
+        ensure!(!was_warned(), "demo.busy was archived before it slept");
+
+        ensure!(backups::row(&admin, "demo.busy").await?.optional("restorable_until")?.is_some());
+        ensure!(backups::row(&admin, DEMO_DATABASE).await?.optional("restorable_until")?.is_none());
+        admin.run_operation("RESTORE DROPPED DATABASE demo.app", HEAL_LIMIT).await?;
+        ensure!(was_warned(), "the restore gave no warning");
+        expect_value(&port, "SELECT sum(n) FROM kept", "1").await
+    });
+}
+
 #[test]
 #[ignore = "make test-all"]
 fn its_limits_hold_after_a_wake() {

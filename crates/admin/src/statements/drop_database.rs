@@ -37,6 +37,8 @@ impl AdminStatement for DropDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         lookup::target(&map, &self.name, self.key.as_deref())?;
+        let sleeper =
+            map.database_named(&self.name.server, &self.name.database).filter(|found| found.is_asleep());
         let (server, name, now_ms) =
             (self.name.server.clone(), self.name.database.clone(), session.context.now_ms());
         let is_kept = !self.purges;
@@ -58,6 +60,15 @@ impl AdminStatement for DropDatabase {
                     "its data is kept for a time (SHOW DROPPED); UNDROP DATABASE {name} brings it back"
                 ))
                 .await;
+            if let Some(sleeper) = sleeper
+                && session.fresh_map().await.slept_unarchived(sleeper.id)
+            {
+                let warning = format!(
+                    "the backups of {name} lack its last commits, because it fell asleep while its archive was \
+                     failing; to keep them, UNDROP it and drop it again once SHOW BACKUPS shows it as ok"
+                );
+                session.warn(warning).await;
+            }
         }
         session.operation_started("DROP DATABASE", applied).await
     }

@@ -42,7 +42,7 @@ impl AdminStatement for DropServer {
             Vec::from_iter(kept.map(|kept| kept.record.id))
         };
         let checked = dropped(&map);
-        let unstored = backups::unstored_logs(session, &checked).await;
+        let unstored = backups::unstored_logs(session, &checked).await?;
         if !dropped(&session.context.map()).iter().all(|id| checked.contains(id)) {
             let message = format!("another database of {} has been dropped meanwhile", self.name);
             return Err(SqlError::retry(message).hint("Repeat the statement."));

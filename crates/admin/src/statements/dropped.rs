@@ -164,7 +164,7 @@ impl AdminStatement for PurgeDatabase {
         let mut unstored = Vec::new();
         if self.1 {
             archives.clear();
-            unstored = backups::unstored_logs(session, kept.as_deref().unwrap_or_default()).await;
+            unstored = backups::unstored_logs(session, kept.as_deref().unwrap_or_default()).await?;
         }
         let successor = map.database_named(&name.server, &name.database).filter(|_| self.0.id.is_none());
         if !archives.is_empty()

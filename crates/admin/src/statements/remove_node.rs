@@ -1,10 +1,11 @@
 //! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
 
-use super::StatementSpec;
+use super::{StatementSpec, backups};
 use crate::permission::Permission;
 use crate::removal::{check_removal, progress};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use crate::unlogged;
 use quorate_model::{Command, CommandError, NodeId, Operation, OperationKind, PartitionMap, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +62,13 @@ impl AdminStatement for RemoveNode {
             .hint("UNDROP or PURGE that first; SHOW GEO has the statements."));
         }
         if !map.is_leaving(node) {
+            let dropped = map.tenants.dropped.values().filter(|kept| kept.has_copy_on(node));
+            let dropped = Vec::from_iter(dropped.map(|kept| kept.record.id));
+            let unstored = backups::unstored_logs(session, &dropped).await?;
+            let map = session.context.map();
             let layout = session.layout(&map).await;
             let warnings = check_removal(session.context.as_ref(), &map, node, &layout).await?;
+            unlogged::warn(session, &map, unlogged::primaries_on(&map, node)).await;
             session.propose(Command::BeginRemoval(node)).await?;
             let purged = super::dropped::names(&map, |kept| kept.has_copy_on(node));
             let purged = purged.map(|names| {
@@ -73,6 +79,7 @@ impl AdminStatement for RemoveNode {
             for warning in warnings.into_iter().chain(purged) {
                 session.warn(warning).await;
             }
+            backups::warn_of_unstored(session, unstored).await;
         }
         let is_removed = self.waits && self.wait(session, node).await?;
         let row = vec![self.name.as_str().into(), if is_removed { "removed" } else { "leaving" }.into()];

@@ -51,7 +51,10 @@ pub async fn find(
     wait_until_finished(backups.0.parts.map.watch(), &ids, unix_ms).await;
     let map = backups.0.parts.map.last_known();
     let records = Vec::from_iter(ids.iter().filter_map(|id| map.backups.get(*id)));
-    let sources = Vec::from_iter(records.iter().map(|record| ArchiveSource::of(record)));
+    let sources = Vec::from_iter(records.iter().map(|record| ArchiveSource {
+        complete_until: map.complete_until_ms(record).map(at_ms),
+        ..ArchiveSource::of(record)
+    }));
     let written =
         records.iter().find(|record| record.life == ArchiveLife::Written).map(|record| record.id.database);
     let (mut found, mut flushed_ms) = (None, None);

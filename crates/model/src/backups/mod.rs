@@ -84,7 +84,7 @@ pub struct ArchiveRecord {
     pub proof: Option<BackupProof>,
     pub base_errand: RequestedJob,
     pub proof_errand: RequestedJob,
-    /// An event has told that its log does not arrive.
+    /// An event has told that its log does not arrive. On an ended archive, it means that the last commits never did.
     pub is_failing: bool,
     pub points: Vec<NamedPoint>,
     /// For what later releases add.
@@ -332,6 +332,13 @@ impl ArchiveRecord {
             ArchiveLife::Ended { unfinished: Some(voters), .. } => voters.len(),
             _ => 0,
         }
+    }
+
+    /// When the archive ended, if it has every commit up to then. Prefer [`crate::PartitionMap::complete_until_ms`], which is
+    /// also right in the moments after a sleeping database is dropped.
+    pub fn complete_until_ms(&self) -> Option<u64> {
+        let ArchiveLife::Ended { at_ms, unfinished: Some(voters), .. } = &self.life else { return None };
+        (voters.is_empty() && !self.is_failing).then_some(*at_ms)
     }
 
     /// Whether this voter has yet to store the end of its log, for that drop.

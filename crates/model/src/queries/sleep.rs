@@ -6,7 +6,10 @@ use crate::damage::SCRUB_REQUEST;
 use crate::facts::FactKey;
 use crate::promises::MEMORY_FACT;
 use crate::settings::{AWAKE_MEMORY, MEMORY, SCRUB_INTERVAL, SLEEP_AFTER};
-use crate::{Command, Database, DatabaseChange, Lsn, NodeId, PartitionMap, Phase, SettingOwner, parameters};
+use crate::{
+    Command, Database, DatabaseChange, DatabaseId, Facts, Lsn, NodeId, PartitionMap, Phase, SettingOwner,
+    parameters,
+};
 
 pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
 
@@ -14,6 +17,10 @@ pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
 pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::new("sleep.signature");
 pub const SLEPT_END: FactKey<u64> = FactKey::new("sleep.end");
 pub const SLEPT_BYTES: FactKey<u64> = FactKey::new("sleep.bytes");
+/// Before a primary offers to sleep, its node records the offer's end in one of these two facts: the first if the archive
+/// has all WAL up to there, and otherwise the second.
+const ARCHIVED_END: FactKey<u64> = FactKey::new("sleep.archived_end");
+const UNARCHIVED_END: FactKey<u64> = FactKey::new("sleep.unarchived_end");
 /// When it last fell asleep.
 pub const SLEPT_AT: FactKey<u64> = FactKey::new("sleep.slept_ms");
 /// When its wake began, until it is stable again.
@@ -37,7 +44,29 @@ pub const WAKE_LIMIT_MS: u64 = 10_000;
 /// What an awake replica counts for, unless its database has `memory`.
 const REPLICA_BYTES: u64 = 64 << 20;
 
+/// Whether the archive had every commit when the database with these facts last fell asleep. `None` if its primary's node
+/// did not record that.
+pub(crate) fn was_archived_before_sleep(facts: &Facts) -> Option<bool> {
+    let slept_end = SLEPT_END.of(Some(facts))?;
+    let covers_sleep = |key: FactKey<u64>| key.of(Some(facts)).is_some_and(|end| end >= slept_end);
+    if covers_sleep(UNARCHIVED_END) { Some(false) } else { covers_sleep(ARCHIVED_END).then_some(true) }
+}
+
 impl PartitionMap {
+    /// The command that records whether the archive reaches the `end` of a [`SleepOffer`], unless the map says so already.
+    pub fn record_archive_before_sleep(
+        &self,
+        database: DatabaseId,
+        end: Lsn,
+        is_archived: bool,
+    ) -> Option<Command> {
+        let (set, removed) =
+            if is_archived { (ARCHIVED_END, UNARCHIVED_END) } else { (UNARCHIVED_END, ARCHIVED_END) };
+        let facts = [set.entry(end.0), (removed.0.to_owned(), String::new())].into();
+        (self.database_value(database, &set) != Some(end.0))
+            .then_some(Command::SetDatabaseFacts { database, facts })
+    }
+
     /// Changes with the server's roles and list of databases, which each of its databases follows.
     pub fn server_signature(&self, database: &Database) -> u64 {
         let listed = self.databases_of(database.server).filter(|other| other.phase != Phase::Creating);

@@ -1,18 +1,48 @@
 //! Whether the backups of a dropped database hold its last commits. If not, only its kept data does.
 
-use crate::backups::ArchiveLife;
-use crate::{DatabaseId, PartitionMap};
+use super::sleep::was_archived_before_sleep;
+use crate::backups::{ArchiveLife, ArchiveNote, ArchiveRecord};
+use crate::{BackupCommand, Command, DatabaseId, PartitionMap};
 
 /// What the backups of a dropped database may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnstoredEnd {
     /// Nobody has stored the end of its log where it can be restored. An undrop and another drop would.
     Whole,
-    /// A voter has not stored its share, commits needed several voters, or the archive had been switched off.
+    /// A voter has not stored its share, commits needed several voters, the archive had been switched off, or the database
+    /// slept without a record of how far it was archived.
     Part,
 }
 
 impl PartitionMap {
+    /// Whether a dropped database was asleep, with commits that were not archived.
+    pub fn slept_unarchived(&self, id: DatabaseId) -> bool {
+        let sleeper = self.tenants.dropped.get(&id).filter(|kept| kept.record.is_asleep());
+        sleeper.is_some_and(|kept| was_archived_before_sleep(&kept.facts) == Some(false))
+    }
+
+    /// When an archive ended, if it has every commit up to then.
+    pub fn complete_until_ms(&self, record: &ArchiveRecord) -> Option<u64> {
+        record.complete_until_ms().filter(|at_ms| {
+            let id = record.id.database;
+            let is_ended_by_drop = self.tenants.dropped.get(&id).is_some_and(|kept| kept.at_ms == *at_ms);
+            !(is_ended_by_drop && self.slept_unarchived(id))
+        })
+    }
+
+    /// The command that marks the archives of databases that [slept unarchived](Self::slept_unarchived), if any lacks the
+    /// mark. It must precede a purge, which deletes the database's facts. The drop itself cannot set the mark, because
+    /// stored log entries must keep their effect.
+    pub fn mark_incomplete_archives(&self) -> Option<Command> {
+        let sleepers = self.tenants.dropped.keys().filter(|id| self.slept_unarchived(**id));
+        let marks: Vec<Command> = sleepers
+            .flat_map(|id| self.backups.of(*id))
+            .filter(|record| record.complete_until_ms() != self.complete_until_ms(record))
+            .map(|record| Command::Backup(BackupCommand::Note(record.id, ArchiveNote::Failing(true))))
+            .collect();
+        (!marks.is_empty()).then_some(Command::Batch(marks))
+    }
+
     /// `None` also if it has no backups to rely on.
     pub fn unstored_end(&self, id: DatabaseId) -> Option<UnstoredEnd> {
         let kept = self.tenants.dropped.get(&id)?;
@@ -32,6 +62,11 @@ impl PartitionMap {
             _ if last.contents_of(&kept.record).is_none_or(|held| held.base.is_none()) => {
                 Some(UnstoredEnd::Whole)
             }
+            _ if kept.record.is_asleep() => match was_archived_before_sleep(&kept.facts) {
+                Some(true) => None,
+                Some(false) => Some(UnstoredEnd::Whole),
+                None => Some(UnstoredEnd::Part),
+            },
             Some(voters) if voters.is_empty() => None,
             Some(voters) if *voters != current.voters => Some(UnstoredEnd::Part),
             None if current.k > 1 => Some(UnstoredEnd::Part),

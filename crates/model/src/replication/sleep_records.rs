@@ -3,7 +3,7 @@
 use super::lsn::Lsn;
 use serde::{Deserialize, Serialize};
 
-/// From a primary that is idle, and whose roles and commits are in the map and the archive.
+/// From a primary that is idle, and whose roles are in the map. Its commits are in the archive, unless that is failing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SleepOffer {
     /// The [`crate::PartitionMap::server_signature`] that it has followed.

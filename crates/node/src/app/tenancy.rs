@@ -72,6 +72,14 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
         due.extend(for_room);
         // Its data may be all that has the end of its log.
         due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
+        // The leader does not wait for a purge of its own, because other commands delete dropped databases too.
+        let must_mark = leader.borrow().is_me || !due.is_empty();
+        if must_mark
+            && let Some(marks) = map.mark_incomplete_archives()
+            && service.map.propose(marks).await.is_err()
+        {
+            continue;
+        }
         if due.is_empty()
             || service.map.propose(Command::Tenant(TenantCommand::Purge(due.clone()))).await.is_err()
         {
@@ -83,7 +91,13 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
             } else {
                 "its time is over"
             };
-            tracing::warn!(database = map.full_name(&kept.record), why, "a dropped database is purged");
+            let backups_may_lack_commits = map.unstored_end(kept.record.id).is_some();
+            tracing::warn!(
+                database = map.full_name(&kept.record),
+                why,
+                backups_may_lack_commits,
+                "a dropped database is purged"
+            );
         }
         tokio::time::sleep(AFTER_PURGE).await;
     }

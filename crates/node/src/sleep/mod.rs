@@ -1,15 +1,16 @@
 //! Prepares this node's idle primaries for sleep, and offers them to the coordinator.
 //!
 //! While a database sleeps, the map checks its passwords and the archive is its only other source. So both get all that it
-//! has first.
+//! has first. If the archive is failing, the map records that it lacks the last commits.
 
 mod idle;
 
 use idle::{IdleBook, IdleSpell};
+use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::SleepOffer;
-use quorate_model::{DatabaseId, Feature, GateReport, Lsn, Phase};
+use quorate_model::{Command, DatabaseId, Feature, GateReport, Lsn, Phase};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
@@ -117,6 +118,17 @@ impl Sleeper {
                 .then(|| "a session of the other region, or of a silent node".to_owned());
             pinned.map(|state| format!("a session with {state}")).or(unknown).map_or(Ok(()), Err)?;
         }
+        // A statement that will switch the database over names these tables without waking it.
+        let tables = match instance.unlogged_tables(&database.name).await {
+            Ok(tables) if tables.is_empty() => NO_TABLES.to_owned(),
+            Ok(tables) => tables,
+            Err(_) => String::new(),
+        };
+        if map.database_fact(id, SLEPT_TABLES).unwrap_or_default() != tables {
+            let facts = [(SLEPT_TABLES.to_owned(), tables)].into();
+            let record = Command::SetDatabaseFacts { database: id, facts };
+            self.map.propose(record).await.map_err(|error| error.to_string())?;
+        }
         // Budgets and billing use this size for the whole sleep.
         instance.refresh_size().await;
         // The stop has a deadline, past which unlogged tables would be emptied.
@@ -129,11 +141,18 @@ impl Sleeper {
             true => Lsn(0),
             false => self.agent.quorum_end(id, database.epoch.term()).ok_or_else(moved)?,
         };
-        if map.backups.written(id).is_some_and(|record| !record.is_failing) && !database.current.is_single() {
+        let archive = map.backups.written(id);
+        let can_archive = archive.is_some_and(|record| !record.is_failing) && !database.current.is_single();
+        if can_archive {
             self.backups.flush(id).await.map_err(|why| format!("its archive: {why}"))?;
         }
         if self.geo.is_catching_up(id, end) {
             return Err("its copies in the other region, which are catching up".to_owned());
+        }
+        if archive.is_some()
+            && let Some(command) = self.map.last_known().record_archive_before_sleep(id, end, can_archive)
+        {
+            self.map.propose(command).await.map_err(|error| format!("the cluster map: {error}"))?;
         }
         Ok(SleepOffer { signature, end, size_bytes: instance.size_bytes() })
     }

@@ -137,9 +137,9 @@ fn live_row(
 
 fn ended_row(map: &PartitionMap, names: (&str, &str), record: &ArchiveRecord) -> ResultRow {
     let (state, until_ms, detail) = match &record.life {
-        ArchiveLife::Ended { at_ms, until_ms, unfinished } => {
+        ArchiveLife::Ended { at_ms, until_ms, .. } => {
             let has_base = record.contents.as_ref().is_some_and(|contents| contents.base.is_some());
-            let is_complete = has_base && unfinished.as_ref().is_some_and(BTreeSet::is_empty);
+            let is_complete = has_base && map.complete_until_ms(record).is_some();
             let state = if is_dropped(map, record) { "dropped" } else { "ended" };
             let detail =
                 format!("it ended at {}, and is deleted after {}", iso8601(*at_ms), iso8601(*until_ms));

@@ -32,17 +32,23 @@ pub struct UnstoredLog {
 }
 
 /// Before the data of dropped databases is deleted while their backups stay.
-pub async fn unstored_logs(session: &StatementContext, databases: &[DatabaseId]) -> Vec<UnstoredLog> {
+pub async fn unstored_logs(
+    session: &StatementContext,
+    databases: &[DatabaseId],
+) -> Result<Vec<UnstoredLog>, SqlError> {
     let map = session.context.map();
     let open = databases.iter().filter(|id| map.unstored_end(**id).is_some());
     let ids = Vec::from_iter(open.flat_map(|id| map.backups.of(*id)).map(|record| record.id));
     wait_until_finished(session.context.map_watch(), &ids, || session.context.now_ms()).await;
     let map = session.context.map();
+    if let Some(marks) = map.mark_incomplete_archives() {
+        session.propose(marks).await?;
+    }
     let unstored = |id: &DatabaseId| {
         let (kept, end) = map.tenants.dropped.get(id).zip(map.unstored_end(*id))?;
         Some(UnstoredLog { name: map.full_name(&kept.record), id: *id, end })
     };
-    databases.iter().filter_map(unstored).collect()
+    Ok(databases.iter().filter_map(unstored).collect())
 }
 
 pub async fn warn_of_unstored(session: &StatementContext, logs: Vec<UnstoredLog>) {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::backups::{ArchiveContents, BaseNote, NewRestore, Replacement, RestoreSpec, WrappedKeys};
+use crate::sleep::SleepOffer;
 use crate::unstored_end::UnstoredEnd;
 use crate::{
     Command, DatabaseChange, Lsn, NodeId, NodeRecord, OperationId, OperationState, OperationStep,
@@ -248,6 +249,54 @@ fn commits_that_no_backup_can_restore_are_known_after_a_drop() {
     set(&mut map, ArchiveOwner::Cluster, ArchiveSetting::Address, "none");
     arrange(&mut map, app, "/b");
     assert_eq!(after_drop(map), Some(UnstoredEnd::Part));
+}
+
+/// Records each `(end, is_archived)`, and puts the database to sleep at position 100.
+fn fall_asleep(map: &mut PartitionMap, app: DatabaseId, records: &[(u64, bool)]) {
+    for (end, is_archived) in records {
+        map.apply(map.record_archive_before_sleep(app, Lsn(*end), *is_archived).unwrap()).unwrap();
+    }
+    let to = Some(map.databases[&app].current.primary);
+    let offer = SleepOffer { end: Lsn(100), ..SleepOffer::default() };
+    for change in
+        [DatabaseChange::Switch { coordinator: NodeId(1), to }, DatabaseChange::Sleep { offer, now_ms: 1 }]
+    {
+        map.reconfigure(app, map.databases[&app].version, change).unwrap();
+    }
+}
+
+#[test]
+fn a_dropped_sleeper_counts_as_archived_only_with_evidence() {
+    let after_drop = |records: &[(u64, bool)]| {
+        let (mut map, app) = cluster();
+        take_base(&mut map, app);
+        fall_asleep(&mut map, app, records);
+        drop_app(&mut map, 5);
+        map.unstored_end(app)
+    };
+    assert_eq!(after_drop(&[(100, true)]), None);
+    assert_eq!(after_drop(&[(100, false), (120, true)]), None, "the archive caught up after the offer");
+    assert_eq!(after_drop(&[(50, true), (100, false)]), Some(UnstoredEnd::Whole));
+    assert_eq!(after_drop(&[(50, true)]), Some(UnstoredEnd::Part), "the record is of an earlier sleep");
+    assert_eq!(after_drop(&[]), Some(UnstoredEnd::Part));
+}
+
+#[test]
+fn the_archive_of_an_unarchived_sleeper_stays_incomplete_after_a_purge() {
+    for is_archived in [true, false] {
+        let (mut map, app) = cluster();
+        let archive = take_base(&mut map, app);
+        let complete_until = |map: &PartitionMap| map.complete_until_ms(map.backups.get(archive).unwrap());
+        fall_asleep(&mut map, app, &[(100, is_archived)]);
+        drop_app(&mut map, 5);
+        assert_eq!(complete_until(&map), is_archived.then_some(5));
+        if !is_archived {
+            map.apply(map.mark_incomplete_archives().unwrap()).unwrap();
+        }
+        assert_eq!(map.mark_incomplete_archives(), None);
+        map.apply(Command::Tenant(TenantCommand::Purge(vec![app]))).unwrap();
+        assert_eq!(complete_until(&map), is_archived.then_some(5));
+    }
 }
 
 #[test]
