@@ -49,6 +49,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn capacities(&self) -> CapacityReports;
     /// Asks this node's PostgreSQL whether it accepts the values.
     async fn check_parameters(&self, values: &Parameters) -> Result<(), ParameterFault>;
+    /// Returns the parameters that are known to change without a restart.
+    async fn reloadable_parameters(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
     /// Like [`AdminContext::reports`], with an entry for each node that answers.
     async fn reports_by_node(&self) -> ReportsByNode;
     /// From every node that answers within a short deadline.

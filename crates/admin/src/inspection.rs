@@ -30,6 +30,8 @@ pub enum Inspection {
     Pauses,
     /// Since 0.9.
     History(DatabaseId),
+    /// A node that does not know this request gives no answer, and the tables then count as unknown.
+    UnloggedTables(ReplicaId),
 }
 
 #[async_trait::async_trait]
@@ -45,7 +47,7 @@ impl Inspection {
             | Inspection::Activity
             | Inspection::Pauses
             | Inspection::Arrivals { .. } => Duration::from_secs(1),
-            Inspection::Log { .. } => Duration::from_secs(3),
+            Inspection::Log { .. } | Inspection::UnloggedTables(_) => Duration::from_secs(3),
             Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
         }
     }
@@ -62,6 +64,8 @@ pub enum Inspected {
     Files(Vec<(String, String)>),
     Pauses(NodePauses),
     History(NodeHistory),
+    /// The list is empty if there are no such tables, and `None` if the instance has not answered.
+    UnloggedTables(Option<String>),
 }
 
 /// One node's part of a database's last hour. Periods are counted from 1970, and those without activity are left out.

@@ -29,6 +29,7 @@ pub mod result;
 pub mod statement;
 pub mod statements;
 pub mod timestamp;
+pub mod unlogged;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;

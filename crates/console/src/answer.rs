@@ -30,9 +30,13 @@ impl From<SqlError> for StatementAnswer {
 impl OperatorRequest {
     pub async fn run(&self, statement: &str, parameters: &[AdminToken]) -> StatementAnswer {
         let ((sender, mut receiver), mut notices) = (mpsc::channel(16), VecDeque::new());
-        let mut keep = |notice| {
+        let mut keep = |notice: SqlError| {
             notices.push_back(notice);
-            notices.drain(..notices.len().saturating_sub(MAX_NOTICES));
+            if notices.len() > MAX_NOTICES {
+                // The progress of a long drain must not push out the warnings from its beginning.
+                let oldest = notices.iter().position(|kept: &SqlError| kept.severity == "NOTICE");
+                notices.remove(oldest.unwrap_or(0));
+            }
         };
         let mut running = std::pin::pin!(async {
             let parsed = parse_bound(statement, parameters)?;

@@ -66,6 +66,7 @@ mod switchover_loss;
 mod throttle;
 mod torn_log;
 mod units;
+mod unlogged;
 mod upgrade;
 mod walls;
 mod watching;

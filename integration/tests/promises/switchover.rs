@@ -1,6 +1,7 @@
 //! Promise: a switchover loses nothing and causes no error for clients that are idle or in short
 //! transactions, with any protocol and through any node.
 
+use crate::unlogged;
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};
@@ -16,6 +17,7 @@ const SWITCH_LIMIT: Duration = Duration::from_secs(30);
 fn clients_do_not_notice_a_switchover() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
+        ports[0].session().await?.run(unlogged::CREATE).await?;
         // The counts are coprime, so every style runs through every node.
         let plan = || LedgerPlan::over(&ports, ports.len() * Style::BRIEF.len()).styled(&Style::BRIEF);
         for mode in ["session", "transaction"] {
@@ -84,8 +86,11 @@ async fn switch(cluster: &Cluster, named: bool) -> anyhow::Result<()> {
         None => format!("SWITCHOVER DATABASE {DEMO_DATABASE}"),
     };
     let began = Instant::now();
-    cluster.admin().await?.run_operation(&order, SWITCH_LIMIT).await?;
+    let admin = cluster.admin().await?;
+    admin.run_operation(&order, SWITCH_LIMIT).await?;
     let took = began.elapsed();
+    let warnings = unlogged::warnings(&admin);
+    ensure!(warnings == [unlogged::WARNING], "{order} has warned of {warnings:?}");
     let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let now = after.primary()?.node.clone();
     eprintln!("{order}: {from} -> {now} in {took:?}");

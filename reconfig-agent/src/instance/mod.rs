@@ -72,6 +72,7 @@ mod tool;
 mod torn_record;
 mod tuning;
 mod unfilled_segment;
+mod unlogged;
 mod unusable;
 mod user;
 mod vacuum;

@@ -23,14 +23,16 @@ pub enum ParameterFault {
 }
 
 impl Installation {
+    /// Returns a line for each parameter, which begins with its name and its context. The call blocks.
+    fn describe_config(&self) -> String {
+        let listing = std::process::Command::new(self.bin.join("postgres")).arg("--describe-config").output();
+        listing.map(|output| String::from_utf8_lossy(&output.stdout).to_lowercase()).unwrap_or_default()
+    }
+
     /// In lower case, without those for developers and those that cannot be changed. Blocking at first.
     pub fn parameter_names(&self) -> &BTreeSet<String> {
         self.parameter_names.get_or_init(|| {
-            let listing =
-                std::process::Command::new(self.bin.join("postgres")).arg("--describe-config").output();
-            let listing = listing
-                .map(|output| String::from_utf8_lossy(&output.stdout).to_lowercase())
-                .unwrap_or_default();
+            let listing = self.describe_config();
             listing.lines().filter_map(|line| Some(line.split_once('\t')?.0.to_owned())).collect()
         })
     }
@@ -42,6 +44,25 @@ impl Installation {
 }
 
 impl Postgres {
+    /// Returns the parameters for which no installed major needs a restart. Those of extensions are not known here.
+    pub async fn reloadable_parameters(self: &std::sync::Arc<Self>) -> BTreeSet<String> {
+        let postgres = self.clone();
+        let list = move || {
+            let mut all = BTreeSet::new();
+            let mut fixed = BTreeSet::new();
+            for listing in postgres.installations().map(Installation::describe_config) {
+                for (name, rest) in listing.lines().filter_map(|line| line.split_once('\t')) {
+                    all.insert(name.to_owned());
+                    fixed.extend(rest.starts_with("postmaster\t").then(|| name.to_owned()));
+                }
+            }
+            all.retain(|name| !fixed.contains(name));
+            all
+        };
+        let listed = tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(list)).await;
+        listed.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
     /// Every installed major that has a parameter must accept its value, and one must have it.
     pub async fn check_parameters(
         self: &std::sync::Arc<Self>,

@@ -8,6 +8,7 @@ use crate::language::setting::{SettingChanges, read_budget, read_changes};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
+use crate::unlogged;
 use quorate_model::capacity::new_revision;
 use quorate_model::parameters::{self, ParameterChanges};
 use quorate_model::settings::{
@@ -219,12 +220,15 @@ impl AdminStatement for AlterSettings {
             retries.push(Command::SetClusterSettings([new_revision(session.context.now_ms())].into()));
             if !is_own_command {
                 session.propose(Command::Batch(retries)).await?;
+                session.catch_up().await;
             }
             let progress = if is_own_command { "SHOW CLUSTER" } else { "SHOW PARAMETERS" };
             session
                 .notice(format!("the change is applied in the background; {progress} shows what is pending. If it needs a restart, a switchover aborts long transactions"))
                 .await;
         }
+        // Unlike `after`, the present map has the values that were rolled back and are now tried again.
+        unlogged::warn_of_settings(session, owner, &before, &session.context.map()).await;
         if has(SettingGroup::Limits) && !(has_memory && changes.len() == 1) {
             objective::tell_consequences(session, &before, &after, changes).await;
         }

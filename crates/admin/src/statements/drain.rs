@@ -7,8 +7,9 @@ use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use crate::timestamp::iso8601;
+use crate::unlogged;
 use quorate_fleet::Layout;
-use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError, lookup};
+use quorate_model::{Command, DatabaseId, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,8 +110,10 @@ impl AdminStatement for CanStop {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
-        let (_, obstacles) = ask_stop(session, &map, lookup::node(&map, name)?.id).await;
+        let node = lookup::node(&map, name)?.id;
+        let (_, obstacles) = ask_stop(session, &map, node).await;
         refusal(format!("{name} cannot stop now"), &obstacles, STOP_HINT)?;
+        unlogged::warn(session, &map, unlogged::awake_primaries_on(&map, node)).await;
         Ok(outcome("CAN STOP", name, format!("{name} can stop")))
     }
 }
@@ -141,6 +144,11 @@ impl AdminStatement for DrainNode {
         if !is_repeated {
             self.check(session, &map, node).await?;
         }
+        let switching = match self.goal {
+            DrainGoal::Restart => unlogged::awake_primaries_on(&map, node),
+            DrainGoal::Empty => unlogged::primaries_on(&map, node),
+        };
+        unlogged::warn(session, &map, switching).await;
         if self.is_dry {
             return Ok(outcome("DRAIN NODE", name, format!("{name} can be drained; nothing was changed")));
         }
@@ -237,6 +245,15 @@ impl DrainNode {
     }
 }
 
+/// Returns the databases that switch back to a node when its drain ends.
+fn returning_primaries(map: &PartitionMap, node: NodeId) -> Vec<DatabaseId> {
+    let Some(drain) = map.fleet.drains.get(&node) else { return Vec::new() };
+    let away = map.databases.on_node(node).filter(|database| {
+        drain.primaries.contains(&database.id) && database.node_of(database.current.primary) != Some(node)
+    });
+    away.map(|database| database.id).collect()
+}
+
 #[derive(Debug)]
 struct Undrain {
     name: String,
@@ -250,6 +267,7 @@ impl AdminStatement for Undrain {
             // A script that undrains after the deadline has what it wanted.
             None => format!("{name} is not drained"),
             Some(goal) => {
+                unlogged::warn(session, &map, returning_primaries(&map, node)).await;
                 let end = FleetCommand::EndDrain { node, lapsed_ms: None, now_ms: session.context.now_ms() };
                 session.propose(Command::Fleet(end)).await?;
                 match goal {

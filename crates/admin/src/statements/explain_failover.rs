@@ -5,6 +5,7 @@ use crate::permission::Permission;
 use crate::problems::SUSPENDED;
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
+use crate::unlogged;
 use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SettingOwner, SqlError, lookup};
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
@@ -56,6 +57,11 @@ impl AdminStatement for ExplainFailover {
         }
         if map.is_failover_suspended(SettingOwner::Database(database)) {
             session.notice(format!("but {SUSPENDED}")).await;
+        }
+        // The console shows this statement's answer before it asks to confirm a switchover.
+        let is_open = reports.get(&database.current.primary).is_some_and(|report| report.gate.is_open());
+        if is_open || database.is_asleep() {
+            unlogged::warn(session, &map, vec![database.id]).await;
         }
         if let Some(warning) = session.layout(&map).await.lack_of_place(database) {
             session.warn(warning).await;

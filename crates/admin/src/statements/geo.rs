@@ -10,6 +10,7 @@ use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use crate::timestamp::iso8601;
+use crate::unlogged;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use quorate_fleet::SpecialNeeds;
@@ -310,6 +311,12 @@ impl AdminStatement for SwitchServers {
                 Some(detail).filter(|text| !text.is_empty()).into(),
             ]
         };
+        let mut switching = Vec::new();
+        for server in &servers {
+            let copied = map.databases_of(server.id).filter(|database| map.geo_of(database).is_some());
+            switching.extend(copied.map(|database| database.id));
+        }
+        unlogged::warn(session, &map, switching).await;
         let checked = servers.iter().zip(&problems);
         let rows = if self.only_checks {
             checked

@@ -7,6 +7,7 @@ use crate::permission::Permission;
 use crate::plan_outcome::{PlanOutcome, goal_of};
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
+use crate::unlogged;
 use quorate_fleet::{Layout, PlanScope, StepDescription, StepProgress, plan};
 use quorate_model::disk::Size;
 use quorate_model::fleet::MAX_PLAN_STEPS;
@@ -125,7 +126,11 @@ impl AdminStatement for Rebalance {
         });
         let (descriptions, steps, leftovers) =
             planning.await.map_err(|error| SqlError::internal(format!("planning failed: {error}")))?;
-        let swaps = steps.iter().filter(|step| step.action == StepAction::Swap).count();
+        let switching = Vec::from_iter(
+            steps.iter().filter(|step| step.action == StepAction::Swap).map(|step| step.database),
+        );
+        let swaps = switching.len();
+        unlogged::warn(session, &map, switching).await;
         let copied = Size(descriptions.iter().map(|step| step.bytes).sum());
         let summary = format!("{swaps} swaps, and {} moves that copy {copied}", steps.len() - swaps);
         let rows = rows(&map, &steps, descriptions);

@@ -4,6 +4,7 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
+use crate::unlogged;
 use quorate_model::damage::Damage;
 use quorate_model::{DatabaseName, Feature, ReplicaId, SqlError, lookup};
 use std::sync::Arc;
@@ -53,6 +54,9 @@ impl AdminStatement for RebuildReplica {
                 self.name
             );
             return Err(SqlError::wrong_state(message).hint("Wait until SHOW STATUS says healthy."));
+        }
+        if replica == database.current.primary {
+            unlogged::warn(session, &map, vec![database.id]).await;
         }
         if !map.is_damaged(database, replica) {
             let damage = Damage {

@@ -5,6 +5,7 @@ use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use crate::unlogged;
 use quorate_fleet::Objection;
 use quorate_model::{
     Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SettingOwner, SqlError,
@@ -137,6 +138,9 @@ impl AdminStatement for Switchover {
             map.require(Some(Feature::FailoverSettings), "WAIT or NO ABORT")?;
             Command::BeginPatientSwitchover { database, to, options, now_ms }
         };
+        if !lookup::is_repeated(&map, self.key.as_ref()) {
+            unlogged::warn(session, &map, vec![database]).await;
+        }
         let (mut maps, deadline) = (session.context.map_watch(), Instant::now() + PASSING_PHASE);
         let passes = |map: &PartitionMap| map.databases.get(&database).is_some_and(is_passing);
         loop {

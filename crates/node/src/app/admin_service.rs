@@ -117,6 +117,10 @@ impl AdminContext for AdminService {
         self.postgres.check_parameters(values).await
     }
 
+    async fn reloadable_parameters(&self) -> BTreeSet<String> {
+        self.postgres.reloadable_parameters().await
+    }
+
     async fn reports_by_node(&self) -> ReportsByNode {
         ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await
     }

@@ -65,6 +65,9 @@ impl Inspectable for Inspector {
             }
             Inspection::Log { replica, lines } => Inspected::Log(self.log(replica, lines).await),
             Inspection::History(database) => Inspected::History(self.history.lock().of(database)),
+            Inspection::UnloggedTables(replica) => {
+                Inspected::UnloggedTables(self.unlogged_tables(replica).await)
+            }
             Inspection::Files => Inspected::Files(self.files().await),
             Inspection::Pauses => Inspected::Pauses(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
@@ -92,6 +95,12 @@ impl Inspector {
 
     fn instances(&self) -> Vec<Instance> {
         self.operator.serving.get().map(|parts| parts.agent.instances()).unwrap_or_default()
+    }
+
+    async fn unlogged_tables(&self, replica: ReplicaId) -> Option<String> {
+        let instance = self.operator.serving.get()?.agent.instance(replica)?;
+        let map = self.operator.map.last_known();
+        instance.unlogged_tables(&map.databases.get(&instance.database())?.name).await.ok()
     }
 
     async fn vitals(&self) -> Vitals {

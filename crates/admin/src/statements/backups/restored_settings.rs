@@ -2,6 +2,7 @@
 
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::alter::{AlterSettings, OwnerName};
+use crate::unlogged;
 use quorate_backup::OwnSettings;
 use quorate_model::backups::is_same_store;
 use quorate_model::parameters::ParameterChanges;
@@ -70,5 +71,9 @@ pub async fn apply(
             let scope = owner.scope().name();
             session.warn(format!("the {scope}'s {what} is not restored: {}", error.message)).await;
         }
+    }
+    // The settings of a cluster or a server also reach the databases that it had before the restore.
+    if !matches!(name, OwnerName::Database(_)) {
+        unlogged::warn_of_settings(session, owner, &map, &session.context.map()).await;
     }
 }
