@@ -97,6 +97,51 @@ fn a_rehearsal_and_an_abort_leave_the_database_as_it_is() {
 
 #[test]
 #[ignore = "make test-all"]
+fn unlogged_tables_keep_their_rows() {
+    const TABLES: &str = r#"CREATE UNLOGGED TABLE "it's items" (id int PRIMARY KEY, cart int);
+        CREATE UNLOGGED TABLE carts (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, item int REFERENCES "it's items");
+        ALTER TABLE "it's items" ADD FOREIGN KEY (cart) REFERENCES carts;
+        INSERT INTO carts (item) SELECT NULL FROM generate_series(1, 1000); INSERT INTO "it's items" VALUES (1, 1);
+        CREATE UNLOGGED SEQUENCE tickets; SELECT setval('tickets', 70);
+        CREATE ROLE clerk; ALTER TABLE carts OWNER TO clerk"#;
+    const STATE: &str = r#"SELECT concat_ws(' ', (SELECT count(*) FROM carts), (SELECT count(*) FROM "it's items"),
+        nextval('carts_id_seq') > 1000, nextval('tickets') > 70, (SELECT count(*) FROM pg_publication),
+        (SELECT count(*) FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S')), current_setting('wal_level'))"#;
+    let options = ClusterOptions { limit: Some(Duration::from_secs(900)), ..three_nodes_on(18) };
+    with_cluster(options, async |cluster| {
+        let (ports, upgrade) = database_of_15(cluster, "old").await?;
+        let admin = cluster.admin().await?;
+        let is_intact = async |database: &str| {
+            expect(&ports[0].with_database(database).session().await?, STATE, "1000 1 t t 0 4 replica").await
+        };
+        psql(&ports[0].url(), TABLES).await?;
+        let with_cycle = quorate(cluster, &format!("{upgrade} --check")).await?;
+        psql(&ports[0].url(), "ALTER TABLE carts DROP CONSTRAINT carts_item_fkey").await?;
+
+        let rehearsal = quorate(cluster, &format!("{upgrade} --rehearse")).await?;
+        says(&rehearsal, &["Rehearsed in"])?;
+        is_intact("old").await.context("after the rehearsal")?;
+        is_intact("rehearsal-old").await.context("in the rehearsal's copy")?;
+        ensure!(!rehearsal.err.contains("a switchover of"), "{rehearsal:?}");
+        says(&with_cycle, &["obstacle", "form a cycle"])?;
+
+        interrupt::run(cluster, &upgrade, "turning logical replication on", Victim::Command).await?;
+        says(&quorate(cluster, &format!("{upgrade} --abort")).await?, &["no upgrade of it is under way"])?;
+        is_intact("old").await.context("after a kill and an abort")?;
+
+        // The copy loses this value at its cutover, so it switches over once it has the rows.
+        says(&quorate(cluster, &format!("{upgrade} --prepare")).await?, &["follows until"])?;
+        admin.rows("ALTER DATABASE demo.\"upgrade-old\" SET max_files_per_process = 900").await?;
+        let applied = [("parameter", "max_files_per_process"), ("state", "applied")];
+        admin.until_row("SHOW PARAMETERS", &applied, OPERATION_LIMIT).await?;
+        says(&quorate(cluster, &upgrade).await?, &["is PostgreSQL 18"])?;
+        expect(&ports[0].session().await?, "SHOW max_files_per_process", "1000").await?;
+        is_intact("old").await.context("after the upgrade")
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn an_upgrade_survives_a_kill_at_each_step() {
     with_cluster(
         ClusterOptions { limit: Some(Duration::from_secs(3600)), ..three_nodes_on(18) },

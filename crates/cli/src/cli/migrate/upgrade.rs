@@ -115,6 +115,9 @@ async fn upgrade(
                 false => origin.clean(&mut control, copy, name).await?,
             }
         }
+        if !args.check {
+            origin.restore_unlogged(name).await?;
+        }
         control.run(&origin.drop_role(&format!("/{name}"))).await?;
         say(&format!("{} is PostgreSQL {from}, and no upgrade of it is under way.", args.database));
         return Ok(());
@@ -128,6 +131,10 @@ async fn upgrade(
         bail!("{} is another upgrade of it; hint: give --abort first", other.text("database"));
     }
 
+    // An interrupted command may have left tables logged, and the copy must not get them so.
+    if !args.check {
+        origin.restore_unlogged(name).await?;
+    }
     let directory = args.work.directory()?;
     let work = async {
         let source = login.as_reader(&reader);
@@ -174,6 +181,9 @@ async fn upgrade(
             () => Ending::Cutover,
         };
         let (rows, pause) = online.run(&mut control, &[database], ending).await?;
+        if ending == Ending::Cutover {
+            until_signal(origin.restore_unlogged(name)).await.context("the cutover has succeeded")?;
+        }
         let (time, pause) = (age(began.elapsed().as_secs()), pause.unwrap_or_default().as_secs_f64());
         let (database, qualified) = (&args.database, server.qualified(name));
         Ok(match ending {
@@ -181,7 +191,7 @@ async fn upgrade(
                 "Copied in {time}. All {rows} rows are equal. {copy} follows until you repeat the command without --prepare."
             ),
             Ending::Rehearsal => {
-                origin.restore_logical(&copy).await?;
+                until_signal(origin.restore_logical(&copy)).await?;
                 format!(
                     "Rehearsed in {time}, of which writers would have waited {pause:.1} s. Try {}.{copy}, and drop it afterwards.",
                     server.name
@@ -224,6 +234,7 @@ async fn examine(
         .0
         .retain(|finding| finding.subject.starts_with("database") || finding.subject.starts_with("role"));
     online::find_obstacles(origin.programs, source, &mut plan, true).await?;
+    origin.examine_unlogged(name, &mut plan.findings).await?;
     if let Some(slots) = plan
         .databases
         .first()

@@ -9,6 +9,8 @@ mod obstacles;
 mod rest;
 mod source;
 mod start;
+mod switchovers;
+mod unlogged;
 mod verify;
 
 pub use obstacles::find_obstacles;
@@ -101,6 +103,7 @@ impl OnlineImport<'_> {
         }
         if ending == Ending::Cutover {
             self.protect(&database.name).await?;
+            self.origin.protect_unlogged_of_copy(&database.name).await?;
         }
         Ok((comparison.rows, generation))
     }

@@ -168,19 +168,6 @@ impl ImportSource<'_> {
         control.run(&self.drop_role(copy)).await.map(drop)
     }
 
-    /// An upgrade has turned `logical` on, unless the copy has inherited that.
-    pub async fn restore_logical(&self, copy: &str) -> anyhow::Result<()> {
-        let Some(original) = self.upgraded else { return Ok(()) };
-        let settings = self.server.ask(&format!("SHOW SETTINGS OF {}", self.server.qualified(copy))).await?;
-        let reset = format!("ALTER DATABASE {} RESET logical", self.server.qualified(original));
-        if settings.iter().any(|row| (row.text("setting"), row.text("value")) == ("logical", "off"))
-            && let Err(error) = self.server.ask(&reset).await
-        {
-            say(&format!("warning: {original} keeps logical = 'on': {error:#}"));
-        }
-        Ok(())
-    }
-
     /// The source comes first, since only the copy tells a later command that there is something to remove.
     pub async fn discard(&self, control: &mut PsqlSession, copy: &str, source: &str) -> anyhow::Result<()> {
         self.clean(control, copy, source).await?;

@@ -1,6 +1,7 @@
 //! Creates a database's copy, fills it, and subscribes it to its source.
 
 use super::link::record_definitions;
+use super::switchovers::RESTARTS_LIMIT;
 use super::{OnlineImport, POLL};
 use crate::cli::migrate::compare::{PLAIN_OUTPUT, RELATIONS, omitted_relations};
 use crate::cli::migrate::plan::PlannedDatabase;
@@ -12,10 +13,7 @@ use anyhow::{Context, anyhow};
 use quorate_admin::language::quote;
 use quorate_model::imports::SUBSCRIPTION;
 use quorate_proxy::sql::server::{identifier, literal};
-use std::time::{Duration, Instant};
-
-/// For each replica's restart, with its checkpoint, and a switchover.
-const RESTARTS_LIMIT: Duration = Duration::from_secs(3_600);
+use std::time::Instant;
 
 impl OnlineImport<'_> {
     /// Does nothing if the copy follows already.
@@ -113,10 +111,7 @@ impl OnlineImport<'_> {
     async fn make_logical(&self, name: &str) -> anyhow::Result<()> {
         const IS_READY: &str = "SELECT to_jsonb(current_setting('wal_level') = 'logical' AND rolreplication) FROM pg_roles WHERE rolname = current_user";
         let (origin, source) = (&self.origin, self.origin.login.to(name));
-        origin
-            .server
-            .ask(&format!("ALTER DATABASE {} SET logical = 'on'", origin.server.qualified(name)))
-            .await?;
+        origin.set_logical(name, true).await?;
         let mut step =
             LongStep::begin(format!("{name}: turning logical replication on, by restarts and a switchover"));
         let began = Instant::now();
@@ -126,8 +121,13 @@ impl OnlineImport<'_> {
                 "its replicas have not restarted with wal_level = logical; hint: see SHOW PARAMETERS, and repeat the command"
             );
             step.show(1, ", see SHOW PARAMETERS");
+            // The application may create further unlogged tables before the switchover.
+            if !origin.runs_logical(name).await? {
+                origin.make_logged(name, true).await?;
+            }
             tokio::time::sleep(POLL).await;
         }
+        origin.restore_unlogged(name).await?;
         let act_for = format!(
             "SELECT information_schema.quorate_act_for(pg_get_userbyid(owner)) FROM ({RELATIONS}) relations GROUP BY owner;"
         );

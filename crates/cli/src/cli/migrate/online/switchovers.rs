@@ -1,0 +1,153 @@
+//! The switchovers that an upgrade causes, each of which would empty the unlogged tables: when `logical` is turned on,
+//! when it is turned off again, and when the copy gets other parameters at its cutover.
+
+use super::unlogged::REMEDY;
+use super::{ImportSource, POLL};
+use crate::cli::migrate::findings::FindingKind::{Note, Obstacle};
+use crate::cli::migrate::findings::ImportFindings;
+use crate::cli::migrate::programs::LongStep;
+use crate::cli::output::say;
+use anyhow::{Context, ensure};
+use quorate_model::slots::{RETRY_INTERVAL, WAL_LEVEL};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// This covers each replica's restart, with its checkpoint, and a switchover.
+pub const RESTARTS_LIMIT: Duration = Duration::from_secs(3_600);
+/// The replicas take a moment to report that a changed parameter needs their restart.
+const SETTLED_POLLS: u32 = 3;
+
+impl ImportSource<'_> {
+    async fn is_set_logical(&self, database: &str) -> anyhow::Result<bool> {
+        let settings =
+            self.server.ask(&format!("SHOW SETTINGS OF {}", self.server.qualified(database))).await?;
+        let setting = settings.iter().find(|row| row.text("setting") == "logical");
+        Ok(setting.context("the cluster has no setting logical")?.text("value") == "on")
+    }
+
+    pub(super) async fn runs_logical(&self, database: &str) -> anyhow::Result<bool> {
+        let query = "SELECT to_jsonb(current_setting('wal_level') = 'logical')";
+        self.programs.row(&self.login.to(database), query).await
+    }
+
+    async fn needs_switchover(&self, database: &str, is_logical: bool) -> anyhow::Result<bool> {
+        Ok(self.is_set_logical(database).await? != is_logical
+            || self.runs_logical(database).await? != is_logical)
+    }
+
+    /// Adds what turning `logical` on means for the unlogged tables.
+    pub async fn examine_unlogged(
+        &self,
+        database: &str,
+        findings: &mut ImportFindings,
+    ) -> anyhow::Result<()> {
+        if !self.needs_switchover(database, true).await? {
+            return Ok(());
+        }
+        let subject = format!("database {database}");
+        match self.check_unlogged(database).await? {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => {
+                let text = format!(
+                    "to outlast a switchover, {names} are made logged and then unlogged again; each is locked while it is rewritten"
+                );
+                findings.add(Note, &subject, text, "");
+            }
+            Err(why) => findings.add(Obstacle, &subject, why, REMEDY),
+        }
+        Ok(())
+    }
+
+    /// Changes the setting once the unlogged tables are safe. [`Self::restore_unlogged`] must follow a success.
+    pub(super) async fn set_logical(&self, database: &str, is_logical: bool) -> anyhow::Result<()> {
+        let change = async {
+            if self.needs_switchover(database, is_logical).await? {
+                self.make_logged(database, false).await?;
+            }
+            let action = if is_logical { "SET logical = 'on'" } else { "RESET logical" };
+            self.server.ask(&format!("ALTER DATABASE {} {action}", self.server.qualified(database))).await
+        };
+        let outcome = change.await.map(drop);
+        if outcome.is_err()
+            && let Err(error) = self.restore_unlogged(database).await
+        {
+            say(&format!("warning: {error:#}"));
+        }
+        outcome
+    }
+
+    /// Turns `logical` off again, unless the copy's setting shows that it was on before the upgrade.
+    pub async fn restore_logical(&self, copy: &str) -> anyhow::Result<()> {
+        let Some(original) = self.upgraded else { return Ok(()) };
+        if self.is_set_logical(copy).await? {
+            return Ok(());
+        }
+        if let Err(error) = self.set_logical(original, false).await {
+            say(&format!("warning: {original} keeps logical = 'on': {error:#}"));
+            return Ok(());
+        }
+        self.restore_unlogged(original).await
+    }
+
+    /// At its cutover the copy gets the original's name and parameters, and switches over if one of those needs a
+    /// restart. `cron.database_name` always does.
+    pub(super) async fn protect_unlogged_of_copy(&self, copy: &str) -> anyhow::Result<()> {
+        let Some(original) = self.upgraded else { return Ok(()) };
+        let rows = self.server.own_rows("SHOW PARAMETERS").await?;
+        let parameters = |database: &str| {
+            let own = rows.iter().filter(|row| row.text("database") == database);
+            let mut values = BTreeMap::from_iter(own.map(|row| (row.text("parameter"), row.text("value"))));
+            values.retain(|name, _| ![WAL_LEVEL, RETRY_INTERVAL].contains(name));
+            values
+        };
+        if parameters(original) != parameters(copy) || self.pending_change(copy).await?.is_some() {
+            self.make_logged(copy, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns what may still switch the database over.
+    async fn pending_change(&self, database: &str) -> anyhow::Result<Option<String>> {
+        for row in self.server.own_rows("SHOW PARAMETERS").await? {
+            if row.text("database") == database && row.text("state") == "pending" {
+                return Ok(Some(format!("{} {}", row.text("parameter"), row.text("detail"))));
+            }
+        }
+        let name = format!("{}.{database}", self.server.name);
+        for row in self.server.ask("SHOW OPERATIONS").await? {
+            if [row.text("database"), row.text("kind"), row.text("state")]
+                == [name.as_str(), "switchover", "running"]
+            {
+                return Ok(Some("a switchover is running".to_owned()));
+            }
+        }
+        let is_applied = self.is_set_logical(database).await? == self.runs_logical(database).await?;
+        Ok((!is_applied).then(|| "the primary has its former wal_level".to_owned()))
+    }
+
+    /// If this command or an earlier one has made tables logged, waits for the switchover and changes them back.
+    pub async fn restore_unlogged(&self, database: &str) -> anyhow::Result<()> {
+        if !self.has_logged(database).await? {
+            return Ok(());
+        }
+        let mut step =
+            LongStep::begin(format!("{database}: waiting until its replicas have their parameters"));
+        let began = Instant::now();
+        let mut settled_polls = 0;
+        while settled_polls < SETTLED_POLLS {
+            tokio::time::sleep(POLL).await;
+            let Some(pending) = self.pending_change(database).await? else {
+                settled_polls += 1;
+                continue;
+            };
+            ensure!(
+                began.elapsed() < RESTARTS_LIMIT,
+                "the unlogged tables of {database} stay logged, because {pending}; hint: see SHOW PARAMETERS, and repeat the command"
+            );
+            settled_polls = 0;
+            step.show(1, &format!(", {pending}"));
+            self.make_logged(database, true).await?;
+        }
+        self.make_unlogged(database).await
+    }
+}
