@@ -32,6 +32,9 @@ fn directive(comment: &str, is_liquibase: bool) -> Option<Directive> {
     let words = Vec::from_iter(words.iter().map(String::as_str));
     // In "+goose" the sign belongs to the word, unlike in the list item "+ scale down".
     let has_plus = text.strip_prefix('+').is_some_and(|rest| rest.starts_with(char::is_alphabetic));
+    // A heading may go on after a separator, as in "Down: drop the table".
+    let title = lower_case_words(text.replace(" - ", ":").split([':', '(']).next().unwrap_or_default());
+    let is_title = title.len() == 1 && !text.trim_end().ends_with(';');
     match words[..] {
         // These are the markers of goose, sql-migrate and the tools that follow them.
         [_, "up", ..] if has_plus => Some(Directive::Up),
@@ -46,8 +49,16 @@ fn directive(comment: &str, is_liquibase: bool) -> Option<Directive> {
         ["up" | "ups" | "upgrade"] | ["up", "migration", ..] | ["goose" | "migrate" | "migration", "up"] => {
             Some(Directive::Up)
         }
+        ["up" | "upgrade", ..] if is_title => Some(Directive::Up),
+        ["down" | "downgrade" | "undo" | "rollback" | "revert", ..] if is_title => {
+            Some(Directive::DownHeading)
+        }
         ["down" | "downgrade" | "undo" | "rollback" | "revert"]
-        | ["down", "migration", ..]
+        | [
+            "down" | "downgrade" | "undo" | "rollback" | "revert",
+            "migration" | "script" | "section" | "sql",
+            ..,
+        ]
         | ["goose" | "migrate" | "migration", "down"] => Some(Directive::DownHeading),
         ["atlas", "nolint" | "txmode" | "sum", ..] => None,
         ["atlas", ..] if text.starts_with("atlas:") && !text.starts_with("atlas: ") => {

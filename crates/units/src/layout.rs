@@ -10,10 +10,10 @@ const FORWARD_WORDS: [&str; 7] = ["up", "upgrade", "do", "apply", "deploy", "for
 const ARCHIVE_WORDS: [&str; 4] = ["archive", "archived", "old", "rollbacks"];
 const OTHER_DIALECTS: [&str; 6] = ["mysql", "mariadb", "sqlite", "sqlite3", "cockroach", "mssql"];
 const SQL_EXTENSIONS: [&str; 4] = ["sql", "psql", "pgsql", "ddl"];
-/// Notes, pictures, lock files and backup copies are never migrations.
-const IGNORED_EXTENSIONS: [&str; 15] = [
+/// Notes, pictures, spreadsheets, lock files and backup copies are never migrations.
+const IGNORED_EXTENSIONS: [&str; 17] = [
     "md", "txt", "rst", "adoc", "pdf", "png", "svg", "toml", "lock", "sum", "bak", "orig", "old", "disabled",
-    "skip",
+    "skip", "csv", "tsv",
 ];
 
 /// Why a folder is refused, with the name of the file that is the cause.
@@ -25,7 +25,8 @@ pub(crate) struct LayoutFault<'a> {
 
 /// Numbers count by their value, so 9 comes before 10.
 pub(crate) fn order(name: &str) -> Vec<(String, usize, String)> {
-    let (lower, mut parts) = (name.to_lowercase(), Vec::new());
+    let lower = name.to_lowercase();
+    let mut parts = Vec::new();
     let mut rest = lower.as_str();
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len()));
@@ -121,17 +122,25 @@ fn has_part(name: &str, parts: &[&str]) -> bool {
     name.to_lowercase().split('.').any(|part| parts.contains(&part))
 }
 
+fn numbers_at_start(words: &[String]) -> &[String] {
+    &words[..words.iter().take_while(|word| word.trim_start_matches('v').parse::<u128>().is_ok()).count()]
+}
+
 /// `all` has the words of each name in the folder. `3_scale_down.sql` is an undo file only beside a counterpart, such as
-/// `3_scale_up.sql` or `3_scale.sql`.
+/// `3_scale_up.sql`, or beside another file with the same number.
 fn is_undo_file(name: &str, all: &BTreeSet<Vec<String>>) -> bool {
     let words = lower_case_words(name);
     let has_counterpart = |at: usize| {
         let exists = |middle: &[String]| all.contains(&[&words[..at], middle, &words[at + 1..]].concat());
         exists(&[]) || FORWARD_WORDS.iter().any(|&word| exists(&[word.to_owned()]))
     };
+    let number = numbers_at_start(&words);
+    let shares_number =
+        || !number.is_empty() && all.iter().any(|other| *other != words && numbers_at_start(other) == number);
     flyway_version(name, 'U').is_some()
         || has_part(name, &UNDO_WORDS)
-        || (0..words.len()).any(|at| UNDO_WORDS.contains(&words[at].as_str()) && has_counterpart(at))
+        || (0..words.len())
+            .any(|at| UNDO_WORDS.contains(&words[at].as_str()) && (has_counterpart(at) || shares_number()))
 }
 
 /// Takes the names of a folder's files, and returns those that run, in their order.

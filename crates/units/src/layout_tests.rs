@@ -6,7 +6,7 @@ use crate::layout::select;
 use crate::{DeploymentUnit, ScriptFile};
 use proptest::prelude::*;
 
-const MARKERS: [(&str, &str); 11] = [
+const MARKERS: [(&str, &str); 14] = [
     ("-- +goose Up", "-- +goose Down"),
     ("--+goose up", "  --  +GOOSE\tDOWN "),
     ("-- +migrate Up notransaction", "-- +migrate Down notransaction"),
@@ -18,6 +18,9 @@ const MARKERS: [(&str, &str); 11] = [
     ("-- ==== UP ====", "-- ==== DOWN ===="),
     ("/* up */", "/* down */"),
     ("", "-- Rollback"),
+    ("", "-- Rollback script"),
+    ("-- Up: add the table", "-- Down: drop the table"),
+    ("-- UP", "-- DOWN (rollback)"),
 ];
 
 fn refused_line(text: &str) -> Option<usize> {
@@ -92,6 +95,8 @@ fn a_folder_that_would_be_misread_is_refused() {
         "down.sql up.sql",
         "1-a-down.sql 1-a-up.sql",
         "1_a_rollback.sql 1_a.sql",
+        "2_rollback.sql 2_add_orders.sql",
+        "2_down_drop_orders.sql 2_up_create_orders.sql",
         "1.undo.a.sql 1.do.a.sql",
         "1_a.mysql.up.sql 1_a.postgres.up.sql",
         "2_b.go 1_a.sql",
