@@ -48,8 +48,12 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
             ));
         }
         with_reader(&programs, login, async |reader| {
+            let check =
+                || check_extension_tables(&programs, login, reader, &names, &args.extension_data.skipped);
+            check().await?;
             dump(&programs, login, reader, &names, &file).await?;
-            check_extension_tables(&programs, login, reader, &names, &args.extension_data.skipped).await
+            // A table may have been added to an extension during the dump.
+            check().await
         })
         .await
     };
@@ -61,7 +65,6 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs after the dump, so that it also sees a table that was added to an extension meanwhile.
 async fn check_extension_tables(
     programs: &ClientPrograms,
     login: &ProgramLogin,

@@ -31,18 +31,18 @@ pub struct ExtensionTable {
     /// The extension has marked it as configuration, so pg_dump copies its rows.
     is_dumped: bool,
     is_readable: bool,
-    /// It is known to have become a member after `CREATE EXTENSION`.
+    /// The table is known to have become a member after `CREATE EXTENSION`.
     was_added: bool,
 }
 
-/// Of a configuration table, only the rows that pg_dump copies are counted.
+/// A summary of the rows. For a configuration table, it covers only those that pg_dump copies.
 #[derive(Clone, Deserialize)]
 pub struct ExtensionTableContents {
     name: String,
     /// The version of the extension.
     version: String,
     is_dumped: bool,
-    /// Its owner, and the transaction that made it a member, are those of the extension's scripts.
+    /// The table's owner, and the transaction that made it a member, are those of the extension's scripts.
     is_from_script: bool,
     rows: u64,
     sum: String,

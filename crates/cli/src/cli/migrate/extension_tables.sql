@@ -4,7 +4,7 @@
 -- scripts ran in those that wrote the extension's own row or made functions and the like its members.
 SELECT name, extname AS extension, condition IS NOT NULL AS is_dumped,
     has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE') AND NOT row_security_active(c.oid) AS is_readable,
-    -- After an update of the extension, or after pg_upgrade, a transaction of its own proves nothing.
+    -- A different xmin proves a later addition only if all other kinds of member date from CREATE EXTENSION.
     coalesce(member_transactions = ARRAY[e.xmin::text] AND NOT d.xmin = e.xmin, false) AS was_added,
     format(E'SELECT jsonb_build_object(''name'', %L, ''version'', %L, ''is_dumped'', %L::bool, ''is_from_script'', %L::bool, '
         '''rows'', count(*), ''sum'', coalesce(sum(hashtextextended(ROW(%s)::text COLLATE "C", 0)), 0)::text, '

@@ -182,7 +182,9 @@ async fn upgrade(
         };
         let (rows, pause) = online.run(&mut control, &[database], ending).await?;
         if ending == Ending::Cutover {
-            until_signal(origin.restore_unlogged(name)).await.context("the cutover has succeeded")?;
+            until_signal(origin.restore_unlogged(name))
+                .await
+                .context("the upgrade is complete, but its unlogged tables may still be logged")?;
         }
         let (time, pause) = (age(began.elapsed().as_secs()), pause.unwrap_or_default().as_secs_f64());
         let (database, qualified) = (&args.database, server.qualified(name));
@@ -191,7 +193,9 @@ async fn upgrade(
                 "Copied in {time}. All {rows} rows are equal. {copy} follows until you repeat the command without --prepare."
             ),
             Ending::Rehearsal => {
-                until_signal(origin.restore_logical(&copy)).await?;
+                if until_signal(origin.restore_logical(&copy)).await? {
+                    until_signal(origin.finish_switchover(name)).await?;
+                }
                 format!(
                     "Rehearsed in {time}, of which writers would have waited {pause:.1} s. Try {}.{copy}, and drop it afterwards.",
                     server.name

@@ -171,8 +171,9 @@ impl ImportSource<'_> {
     /// The source comes first, since only the copy tells a later command that there is something to remove.
     pub async fn discard(&self, control: &mut PsqlSession, copy: &str, source: &str) -> anyhow::Result<()> {
         self.clean(control, copy, source).await?;
-        self.restore_logical(copy).await?;
-        self.server.operate(&format!("DROP DATABASE {} PURGE", self.server.qualified(copy))).await
+        let is_switching = self.restore_logical(copy).await?;
+        self.server.operate(&format!("DROP DATABASE {} PURGE", self.server.qualified(copy))).await?;
+        if is_switching { self.restore_unlogged(source).await } else { Ok(()) }
     }
 
     pub async fn abort(&self, control: &mut PsqlSession, state: &ImportState) -> anyhow::Result<()> {

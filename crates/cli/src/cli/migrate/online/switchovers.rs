@@ -77,16 +77,16 @@ impl ImportSource<'_> {
     }
 
     /// Turns `logical` off again, unless the copy's setting shows that it was on before the upgrade.
-    pub async fn restore_logical(&self, copy: &str) -> anyhow::Result<()> {
-        let Some(original) = self.upgraded else { return Ok(()) };
+    /// Returns whether it did. [`Self::restore_unlogged`] or [`Self::finish_switchover`] must then follow.
+    pub async fn restore_logical(&self, copy: &str) -> anyhow::Result<bool> {
+        let Some(original) = self.upgraded else { return Ok(false) };
         if self.is_set_logical(copy).await? {
-            return Ok(());
+            return Ok(false);
         }
-        if let Err(error) = self.set_logical(original, false).await {
-            say(&format!("warning: {original} keeps logical = 'on': {error:#}"));
-            return Ok(());
-        }
-        self.restore_unlogged(original).await
+        let reset = self.set_logical(original, false).await;
+        Ok(reset
+            .inspect_err(|error| say(&format!("warning: {original} keeps logical = 'on': {error:#}")))
+            .is_ok())
     }
 
     /// At its cutover the copy gets the original's name and parameters, and switches over if one of those needs a
@@ -127,9 +127,11 @@ impl ImportSource<'_> {
 
     /// If this command or an earlier one has made tables logged, waits for the switchover and changes them back.
     pub async fn restore_unlogged(&self, database: &str) -> anyhow::Result<()> {
-        if !self.has_logged(database).await? {
-            return Ok(());
-        }
+        if self.has_logged(database).await? { self.finish_switchover(database).await } else { Ok(()) }
+    }
+
+    /// Waits until no switchover is due, and meanwhile makes new unlogged tables logged too. Then changes all back.
+    pub async fn finish_switchover(&self, database: &str) -> anyhow::Result<()> {
         let mut step =
             LongStep::begin(format!("{database}: waiting until its replicas have their parameters"));
         let began = Instant::now();
@@ -142,12 +144,12 @@ impl ImportSource<'_> {
             };
             ensure!(
                 began.elapsed() < RESTARTS_LIMIT,
-                "the unlogged tables of {database} stay logged, because {pending}; hint: see SHOW PARAMETERS, and repeat the command"
+                "{database} has not switched over, so any unlogged tables stay logged: {pending}; hint: see SHOW PARAMETERS, and repeat the command"
             );
             settled_polls = 0;
             step.show(1, &format!(", {pending}"));
             self.make_logged(database, true).await?;
         }
-        self.make_unlogged(database).await
+        if self.has_logged(database).await? { self.make_unlogged(database).await } else { Ok(()) }
     }
 }

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Clients queue behind a statement that waits for a lock, so the wait is short. Event triggers do not fire.
 const BEGIN: &str = "BEGIN; SET LOCAL lock_timeout = '5s'; SET LOCAL session_replication_role = replica; \
     SET LOCAL client_min_messages = error;";
-pub const REMEDY: &str = "change or drop them; or give up the rows of all unlogged tables by setting logical = 'on' \
-    for the database before the upgrade";
+pub const REMEDY: &str = "remove that cause or drop those tables; or first run ALTER DATABASE … SET logical = 'on', which \
+    empties all unlogged tables";
 
 /// A row of `unlogged.sql`.
 #[derive(Deserialize)]
