@@ -99,7 +99,7 @@ fn check_dropped(map: &PartitionMap, node: NodeId, answering: &BTreeSet<NodeId>)
     let Some(database) = at_risk else { return Ok(()) };
     let name = map.full_name(database);
     let message = format!(
-        "the dropped database {name} would be purged with {}, and its backups lack its last commits",
+        "the dropped database {name} would be purged with {}, and its backups may lack its last commits",
         map.name_of(node)
     );
     let which = format!("DATABASE {name} ID {}", database.id);

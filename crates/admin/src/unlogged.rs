@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// This database fact holds the list of unlogged tables while the database sleeps, or [`NO_TABLES`].
 pub const SLEPT_TABLES: &str = "sleep.unlogged_tables";
-/// An empty fact would be a missing one. No list is this word, because the names in a list have their schemas.
+/// Stands for an empty list, since an empty value deletes the fact. A real name always contains a dot.
 pub const NO_TABLES: &str = "none";
 
 const DATABASES_AT_ONCE: usize = 8;

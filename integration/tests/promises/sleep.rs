@@ -285,6 +285,10 @@ fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
 
         // The undrop brings the first row into the archive. The second row never gets there.
         drop_with_unarchived_row(cluster, &admin, 1).await?;
+        admin.rows("ALTER CLUSTER SET keep_dropped_s = 1").await?;
+        // The leader looks for expired drops each second, and must spare this one.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        admin.rows("ALTER CLUSTER RESET keep_dropped_s").await?;
         admin.rows_within("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
         admin.until_row("SHOW STATUS", &[("severity", "ok")], HEAL_LIMIT).await?;
         backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;

@@ -48,11 +48,11 @@ impl AdminStatement for DropServer {
             return Err(SqlError::retry(message).hint("Repeat the statement."));
         }
         if let Some(log) = unstored.iter().find(|log| log.end == UnstoredEnd::Whole) {
-            let message = format!("the backups of {} lack its last commits", log.name);
+            let message = format!("the backups of {} may lack its last commits", log.name);
             let which = format!("DATABASE {} ID {}", log.name, log.id);
             return Err(SqlError::wrong_state( message).hint(format!(
-                "Within a minute of the drop, try again. Else UNDROP {which}, and drop it again once it has all its \
-                 copies and SHOW BACKUPS shows it as ok. PURGE {which} KEEP BACKUPS gives them up."
+                "If it was awake and dropped within the last minute, try again. Otherwise UNDROP {which}, and drop it \
+                 again once it has all its replicas and SHOW BACKUPS shows it as ok. PURGE {which} KEEP BACKUPS gives them up."
             )));
         }
         let command = Command::DropServer { name: self.name.clone() };

@@ -7,10 +7,9 @@ use crate::{BackupCommand, Command, DatabaseId, PartitionMap};
 /// What the backups of a dropped database may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnstoredEnd {
-    /// Nobody has stored the end of its log where it can be restored. An undrop and another drop would.
+    /// Nobody is known to have stored the end of its log where it can be restored. An undrop and another drop would.
     Whole,
-    /// A voter has not stored its share, commits needed several voters, the archive had been switched off, or the database
-    /// slept without a record of how far it was archived.
+    /// A voter has not stored its share, commits needed several voters, or the archive had been switched off.
     Part,
 }
 
@@ -64,8 +63,8 @@ impl PartitionMap {
             }
             _ if kept.record.is_asleep() => match was_archived_before_sleep(&kept.facts) {
                 Some(true) => None,
-                Some(false) => Some(UnstoredEnd::Whole),
-                None => Some(UnstoredEnd::Part),
+                // Release 0.9 recorded nothing before a sleep, so nothing shows that the commits were archived.
+                Some(false) | None => Some(UnstoredEnd::Whole),
             },
             Some(voters) if voters.is_empty() => None,
             Some(voters) if *voters != current.voters => Some(UnstoredEnd::Part),

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
 use quorate_model::imports::FROZEN_UNTIL;
+use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{Command, DatabaseId, PartitionMap, SettingOwner, TenantCommand, settings};
 use quorate_proxy::{Gates, SessionControl};
 use quorate_reconfig_agent::agent::DiskMonitor;
@@ -66,13 +67,15 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
         let setting = |setting| u64::from(map.integer_setting(SettingOwner::Cluster, setting));
         let mut due = purge::expired(&map.tenants, setting(&settings::KEEP_DROPPED_S) * 1_000, unix_ms());
         due.retain(|_| leader.borrow().is_me);
+        // While backups of it remain that lack its last commits, only a full disk or an operator purges a database.
+        due.retain(|id| map.unstored_end(*id) != Some(UnstoredEnd::Whole));
         let limit = setting(&settings::DISK_LIMIT_PERCENT);
         let for_room = replica_disk(&reports)
             .and_then(|disk| purge::for_room(&map.tenants, service.node, disk, limit, unix_ms()));
         due.extend(for_room);
         // Its data may be all that has the end of its log.
         due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
-        // The leader does not wait for a purge of its own, because other commands delete dropped databases too.
+        // The leader marks archives on every pass, because DROP SERVER and REMOVE NODE also purge.
         let must_mark = leader.borrow().is_me || !due.is_empty();
         if must_mark
             && let Some(marks) = map.mark_incomplete_archives()

@@ -277,8 +277,8 @@ fn a_dropped_sleeper_counts_as_archived_only_with_evidence() {
     assert_eq!(after_drop(&[(100, true)]), None);
     assert_eq!(after_drop(&[(100, false), (120, true)]), None, "the archive caught up after the offer");
     assert_eq!(after_drop(&[(50, true), (100, false)]), Some(UnstoredEnd::Whole));
-    assert_eq!(after_drop(&[(50, true)]), Some(UnstoredEnd::Part), "the record is of an earlier sleep");
-    assert_eq!(after_drop(&[]), Some(UnstoredEnd::Part));
+    assert_eq!(after_drop(&[(50, true)]), Some(UnstoredEnd::Whole), "the record is of an earlier sleep");
+    assert_eq!(after_drop(&[]), Some(UnstoredEnd::Whole));
 }
 
 #[test]
