@@ -69,4 +69,5 @@ expect 'they are built again after a crash' is_whole
 systemctl restart quorate@n3
 expect 'and after a restart' is_whole
 [ "$(sql app 'CREATE TABLE u ()' 'SELECT 1')" = 1 ] || fail 'a commit'
+if grep -A 4 'panicked at' /var/n?.log; then fail 'a daemon has panicked'; fi
 echo 'all checks passed'

@@ -1,5 +1,5 @@
 //! A test cluster: `quorate demo` in a fresh directory on free ports. Stopping it verifies that no process
-//! remains.
+//! remains and no daemon has panicked.
 
 use crate::admin::{AdminClient, DatabaseView};
 use crate::disks::LoopDisks;
@@ -8,7 +8,7 @@ use crate::node::DemoJson;
 pub use crate::node::Node;
 use crate::process::{self, OsProcess};
 use crate::slow_flushes::SlowFlushes;
-use crate::{binaries, logs, ports, scratch, wait};
+use crate::{binaries, logs, panics, ports, scratch, wait};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -492,7 +492,7 @@ impl Cluster {
         .await
     }
 
-    /// Stops the demo and checks that no process remains.
+    /// Stops the demo and checks that no process remains and no daemon has panicked.
     pub async fn stop_demo(&mut self) -> anyhow::Result<()> {
         self.end_demo_by(Signal::TERM).await
     }
@@ -501,7 +501,7 @@ impl Cluster {
     pub async fn end_demo_by(&mut self, signal: Signal) -> anyhow::Result<()> {
         let left = self.end(signal).await?;
         ensure!(left.is_empty(), "left behind after the stop: {left:#?}");
-        Ok(())
+        panics::check_directory(&self.directory)
     }
 
     /// `kill -9` of the demo, every node and every instance at once, as a machine would lose power.

@@ -42,7 +42,7 @@ pub fn run_program(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Re
 /// Runs `body` against a new cluster and then stops it. On failure, prints the cause and the end of each log.
 ///
 /// # Panics
-/// When the body fails, takes longer than [`BODY_LIMIT`], or the cluster leaves a process behind.
+/// When the body fails, takes longer than [`BODY_LIMIT`], a daemon panics, or the cluster leaves a process behind.
 pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
         let started = Instant::now();

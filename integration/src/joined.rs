@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, HEAL_LIMIT, START_LIMIT, STOP_LIMIT, spawn};
 use crate::driver::{self, ProgramOutput};
 use crate::harness::{BODY_LIMIT, block_on};
 use crate::node::Node;
-use crate::{DEMO_DATABASE, binaries, logs, ports, process, scratch, wait};
+use crate::{DEMO_DATABASE, binaries, logs, panics, ports, process, scratch, wait};
 use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow:
         let outcome = tokio::time::timeout(BODY_LIMIT, steps).await.unwrap_or_else(|late| Err(late.into()));
         let directory = cluster.directory.clone();
         drop(cluster);
-        match outcome {
+        match outcome.and_then(|()| panics::check_directory(&directory)) {
             Ok(()) => Ok(std::fs::remove_dir_all(directory)?),
             failed => failed.inspect_err(|_| logs::show(&directory)),
         }

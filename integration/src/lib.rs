@@ -32,6 +32,7 @@ pub mod machines;
 pub mod nemesis;
 mod node;
 pub mod operations;
+pub mod panics;
 pub mod patroni;
 pub mod pgbench;
 pub mod plain_postgres;

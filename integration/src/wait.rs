@@ -5,6 +5,12 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 pub const POLL: Duration = Duration::from_millis(25);
+const LONGEST_POLL: Duration = Duration::from_millis(250);
+
+/// Probes cost the daemons CPU time, so a long wait polls less often. It ends at most a tenth later for that.
+fn pause_after(waited: Duration) -> Duration {
+    (waited / 10).clamp(POLL, LONGEST_POLL)
+}
 
 /// Polls until `probe` returns `Ok(Ok(value))`. `Ok(Err(seen))` and `Err(error)` mean not yet.
 pub async fn until<T, S: Debug>(
@@ -23,7 +29,7 @@ pub async fn until<T, S: Debug>(
             Ok(Err(error)) => seen = format!("error: {error:#}"),
             Err(_) => seen = format!("{seen}, and then no answer"),
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(pause_after(started.elapsed())).await;
         if started.elapsed() >= limit {
             bail!("{what}: not within {limit:?}; last seen: {seen}");
         }

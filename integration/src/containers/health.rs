@@ -134,10 +134,6 @@ async fn databases(admin: &AdminClient) -> anyhow::Result<Vec<DatabaseView>> {
     Ok(views)
 }
 
-/// A failed assertion may end only one task of the daemon.
 pub(super) async fn ensure_no_panic(container: &ContainerState) -> anyhow::Result<()> {
-    let log = engine::log(&container.id, "all").await?;
-    let panic: Vec<&str> = log.lines().skip_while(|line| !line.contains("panicked at")).take(5).collect();
-    ensure!(panic.is_empty(), "{} panicked:\n{}", container.node, panic.join("\n"));
-    Ok(())
+    crate::panics::check_text(&container.node, &engine::log(&container.id, "all").await?)
 }

@@ -98,8 +98,13 @@ impl ComposeCluster {
         engine::output(&mut self.script("up"), 2 * COMMAND_LIMIT).await
     }
 
-    /// Removes the project. After a failure it first prints the end of each log.
+    /// Removes the project, and fails if a daemon has panicked. After a failure it first prints the end of each log.
     pub async fn finish<T>(mut self, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
+        let outcome = match (outcome, self.ensure_no_panics().await) {
+            (outcome, Ok(())) => outcome,
+            (Ok(_), Err(panic)) => Err(panic),
+            (Err(error), Err(panic)) => Err(error.context(panic)),
+        };
         if outcome.is_err() {
             self.show_logs().await;
         }

@@ -39,8 +39,13 @@ pub fn with_machines(names: &[&str], body: impl AsyncFnOnce(&MachineSite) -> any
         let site = MachineSite::new(names, &tree, &cgroup).await?;
         futures::future::try_join_all(site.machines.iter().map(TestMachine::power_on)).await?;
         eprintln!("machines ready after {:.1} s", started.elapsed().as_secs_f64());
+        let steps = async {
+            body(&site).await?;
+            let running = site.machines.iter().filter(|machine| machine.is_on());
+            futures::future::try_join_all(running.map(TestMachine::ensure_no_panic)).await.map(drop)
+        };
         let outcome =
-            tokio::time::timeout(BODY_LIMIT, body(&site)).await.context("the steps did not end").flatten();
+            tokio::time::timeout(BODY_LIMIT, steps).await.context("the steps did not end").flatten();
         if outcome.is_err() {
             site.show_logs().await;
         }

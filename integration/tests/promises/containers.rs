@@ -14,7 +14,7 @@ use quorate_integration::containers::{
 use quorate_integration::faults::FaultReport;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::regions::rounds;
-use quorate_integration::{DEMO_DATABASE, Ledger, binaries, harness, size, wait};
+use quorate_integration::{DEMO_DATABASE, Ledger, binaries, harness, panics, size, wait};
 use std::time::{Duration, Instant};
 
 /// With the start and the end of the containers, about three minutes.
@@ -219,6 +219,8 @@ fn chaos_catches_every_control() {
         for control in ChaosControl::all() {
             let outcome = control.run(size::seed()).await;
             ensure!(outcome.is_caught, "{outcome:#?}");
+            // A control is expected to end with an error, but not with a panic.
+            panics::check_text(outcome.without, &outcome.error.unwrap_or_default())?;
         }
         Ok(())
     });
@@ -238,8 +240,7 @@ fn two_regions_in_containers_switch_and_lose_one() {
         let project = ComposeCluster::build().await?;
         let steps = async {
             let mut regions = step("up and paired", ComposeRegions::up(&project)).await?;
-            rounds::run(&mut regions, (1, size::seed()), &mut FaultReport::default()).await?;
-            project.ensure_no_panics().await
+            rounds::run(&mut regions, (1, size::seed()), &mut FaultReport::default()).await
         };
         let outcome = steps.await;
         project.finish(outcome).await

@@ -1,7 +1,6 @@
 //! Cluster tests, one module per promise. Each test starts its own cluster.
 //!
-//! They form one binary to save link time, and nearly all run one at a time because concurrent clusters would miss
-//! their deadlines.
+//! They form one binary to save link time. `cargo xtask test` runs each module as a process of its own.
 
 #![allow(clippy::unwrap_used)]
 
@@ -39,6 +38,7 @@ mod moves;
 mod operations;
 mod ordinary_user;
 mod outcomes;
+mod panics;
 mod parameters;
 mod patience;
 mod pause_node;
@@ -66,7 +66,6 @@ mod switchover_loss;
 mod throttle;
 mod torn_log;
 mod units;
-mod unlogged;
 mod upgrade;
 mod walls;
 mod watching;

@@ -1,7 +1,8 @@
 //! Promise: a switchover loses nothing and causes no error for clients that are idle or in short
 //! transactions, with any protocol and through any node.
 
-use crate::unlogged;
+pub mod unlogged;
+
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};

@@ -86,9 +86,9 @@ pub async fn access(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(status(port, headers).await? == expected, "{headers:?}");
     }
 
-    cluster.nodes()[0].app().session().await?.run(crate::unlogged::CREATE).await?;
+    cluster.nodes()[0].app().session().await?.run(crate::switchover::unlogged::CREATE).await?;
     let explained = execute(port, ADMIN, "EXPLAIN FAILOVER demo.app", json!([]), 200).await?;
-    ensure!(explained["notices"].to_string().contains(crate::unlogged::WARNING), "{explained}");
+    ensure!(explained["notices"].to_string().contains(crate::switchover::unlogged::WARNING), "{explained}");
 
     let created = execute(port, ADMIN, "CREATE API TOKEN watch ROLE viewer", json!([]), 200).await?;
     let token = format!("Authorization: Bearer {}", created["rows"][0]["token"].as_str().context("a token")?);

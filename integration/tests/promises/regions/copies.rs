@@ -75,9 +75,13 @@ fn roles_settings_and_databases_follow_and_a_drill_disturbs_nobody() {
             has(&checked[0], &[("result", "ready")]) && checked[0].text("detail")?.contains("scratch"),
             "{checked:?}"
         );
-        through(regions, East, "app").session().await?.run(crate::unlogged::CREATE).await?;
+        through(regions, East, "app").session().await?.run(crate::switchover::unlogged::CREATE).await?;
         east.rows_within("SWITCHOVER SERVER demo TO REGION west", SETTLE_LIMIT).await?;
-        ensure!(crate::unlogged::warnings(&east).iter().any(|warning| warning == crate::unlogged::WARNING));
+        ensure!(
+            crate::switchover::unlogged::warnings(&east)
+                .iter()
+                .any(|warning| warning == crate::switchover::unlogged::WARNING)
+        );
         let clerk = drill.with_database("app").session().await?;
         let seen = clerk.value("SELECT count(*) || ' ' || current_setting('work_mem') FROM t").await?;
         ensure!(seen.as_deref() == Some("1000 9MB"), "{seen:?}");
