@@ -10,11 +10,14 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 DAEMON_LINK := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/target/release/quorate
 
 CARGO ?= cargo
+# Shares compiled dependencies between clones. Its first argument is the directory below target.
+CACHED := scripts/with-cache
+XTASK := $(CACHED) debug $(CARGO) xtask
 QUORATE := $(CARGO_TARGET_DIR)/release/quorate
 # Always the same packages, so that dependencies are compiled once, and without the features that only tests need.
 RELEASE_BUILD := --release --workspace --exclude quorate-features
 # For long runs of the model, the simulation and the fleet, which repay an optimised build.
-OPTIMISED := CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/optimised CARGO_PROFILE_DEV_OPT_LEVEL=1
+OPTIMISED := $(CACHED) optimised/debug env CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/optimised CARGO_PROFILE_DEV_OPT_LEVEL=1
 
 # make demo ARGS='--nodes 5 --dir /tmp/q'
 ARGS ?=
@@ -32,7 +35,7 @@ BOUND ?= small
 SEEDS ?= 100
 FROM ?= 1
 
-.PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench bench-failover bench-proxy
+.PHONY: help setup build demo check test test-all soak test-unit test-integration model sim fuzz lint faults sessions regress bench bench-failover bench-proxy
 .PHONY: up down chaos bench-throttle bench-backup bench-large bench-geo bench-import bench-streams bench-tenants restores
 
 help: ## this list
@@ -43,7 +46,7 @@ setup: ## find or install what the demo and the tests need: PostgreSQL, a C comp
 
 build: ## compile the daemon
 	@scripts/setup --build-only
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate
 	-@[ $(QUORATE) -ef $(DAEMON_LINK) ] || { mkdir -p $(dir $(DAEMON_LINK)) && ln -sf $(abspath $(QUORATE)) $(DAEMON_LINK); }
 
 .PHONY: packages
@@ -55,7 +58,7 @@ ifeq ($(RELEASE)$(QUORATE_BIN),)
 	@[ -x $(CARGO_TARGET_DIR)/demo/quorate ] || echo "The first build takes 7 to 12 minutes on two cores; later starts take seconds."
 	@echo "Only the code that serves queries and commits is optimised. For benchmarks, use make demo RELEASE=1."
 	@scripts/setup --no-python
-	$(CARGO) build --profile demo --package quorate
+	$(CACHED) demo $(CARGO) build --profile demo --package quorate
 	@echo; exec $(CARGO_TARGET_DIR)/demo/quorate demo $(ARGS)
 else
 	@scripts/setup --no-python
@@ -65,7 +68,7 @@ endif
 .PHONY: screenshot
 screenshot: ## the README's picture of the console, taken of a demo that has lost a node
 	@scripts/setup --browser
-	$(CARGO) build --workspace --bin quorate
+	$(CACHED) debug $(CARGO) build --workspace --bin quorate
 	$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/browser/bin/python -B integration/console/screenshot.py $(CARGO_TARGET_DIR)/debug/quorate docs/console.png
 
 up: ## five nodes in containers; prints how to connect (ARGS=--offline: never ask a registry)
@@ -75,21 +78,29 @@ up: ## five nodes in containers; prints how to connect (ARGS=--offline: never as
 down: ## remove the containers and keep their data (ARGS=-v: delete it too)
 	@docker/compose --profile spare down $(ARGS)
 
+check: ## lints and quick tests of what has changed since they last passed (BASE=commit: since that commit)
+	@scripts/setup --build-only
+	$(XTASK) test-changed $(if $(BASE),'$(BASE)')
+
 test: ## the quick run, which CI makes: lints and every kind of test, at small sizes and from fixed seeds
 	@scripts/setup --build-only
-	$(CARGO) xtask test
+	$(XTASK) test
 
-test-all: ## every test at its full size, from a fresh seed; goes on where it stopped (TEST=backups: one part; QUORATE_SEED=7)
+test-all: ## every kind of test and fault, from a fresh seed; keeps results that no edit has affected (AGAIN=1: none; TEST=backups: one part; QUORATE_SEED=7)
 	@scripts/setup --build-only
-	$(CARGO) xtask test-all $(if $(TEST),'$(TEST)')
+	$(XTASK) test-all $(if $(TEST),'$(TEST)',$(if $(AGAIN),--again))
+
+soak: ## the repetitions of those tests, which take hours (AGAIN=1 and TEST=streams as for test-all)
+	@scripts/setup --build-only
+	$(XTASK) soak $(if $(TEST),'$(TEST)',$(if $(AGAIN),--again))
 
 test-unit: ## unit tests only
 	@scripts/setup --build-only
-	$(CARGO) xtask test unit
+	$(XTASK) test unit
 
 test-integration: ## the quick cluster tests only (TEST=lose_node for one of them)
 	@scripts/setup --build-only
-	$(CARGO) xtask test cluster $(TEST)
+	$(XTASK) test cluster $(TEST)
 
 model: ## model checking of the decisions: every state up to a bound, then the mutants (BOUND=small, medium, large)
 	$(OPTIMISED) $(CARGO) build --workspace --bin model
@@ -102,11 +113,11 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)
-	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) scripts/in-cpu-group $(CARGO) xtask test-all 'cluster fleet'
+	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test-all 'cluster fleet'
 
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to integration/benchmarks)
-	$(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --bin sim-ring
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --bin sim-ring
 	$(CARGO_TARGET_DIR)/release/sim-fleet $(if $(RECORD),--document integration/benchmarks/fleet.md) $(ARGS)
 	$(CARGO_TARGET_DIR)/release/sim-ring $(if $(RECORD),--document integration/benchmarks/ring.md)
 
@@ -115,11 +126,11 @@ fuzz: ## what clients may send, by fuzzing, each target from a fresh seed (T=60:
 	@scripts/fuzz $(T)
 
 lint: ## formatting, clippy, documentation, structure and dependencies; warnings are errors
-	$(CARGO) xtask lint
+	$(XTASK) lint
 
 faults: ## N random faults against a real cluster, with a ledger of what clients were told (N=20 or MINUTES=60, SEED=7 ARGS=--long-records)
 	@scripts/setup --no-python
-	$(CARGO) build --workspace --bins
+	$(CACHED) debug $(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 restores: ## failovers, switchovers and moves under load, then N restores to random seconds, compared with the ledger (MINUTES=10 N=50 SEED=1)
@@ -129,31 +140,31 @@ restores: ## failovers, switchovers and moves under load, then N restores to ran
 
 chaos: $(if $(RELEASE),build) ## a report: N random faults against the containers of docker/, and controls (N=52 or MINUTES=30, SEED=7; RELEASE=1: the faults hit the release build; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
 	@scripts/setup --build-only --containers
-	$(CARGO) build --workspace --bin chaos --bin quorate
+	$(CACHED) debug $(CARGO) build --workspace --bin chaos --bin quorate
 	$(if $(RELEASE),QUORATE_BIN=$(QUORATE)) $(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(RECORD),--document integration/benchmarks/chaos.md --report integration/benchmarks/chaos) $(ARGS)
 
 sessions: ## SEEDS programs of random sessions, through Quorate and on plain PostgreSQL (SEEDS=100 FROM=1 ARGS='--mode session')
 	@scripts/setup --no-python
-	$(CARGO) build --workspace --bins
+	$(CACHED) debug $(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/sessions --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
 regress: ## PostgreSQL's own regression, isolation and pipeline suites, at a primary and through Quorate (ARGS='isolation', ARGS='regress join')
 	@scripts/setup --no-python --regress
-	$(CARGO) build --workspace --bin quorate
+	$(CACHED) debug $(CARGO) build --workspace --bin quorate
 	@scripts/regress $(ARGS)
 
 .PHONY: suites
 suites: ## the suites of Django and asyncpg, Rails' database tasks, monitors and Gitea, on plain PostgreSQL and through Quorate (ARGS='django schema')
 	@scripts/setup --drivers --suites
-	$(if $(QUORATE_BIN),,$(CARGO) build --workspace --bin quorate)
+	$(if $(QUORATE_BIN),,$(CACHED) debug $(CARGO) build --workspace --bin quorate)
 	@scripts/suites $(ARGS)
 
 # Only a whole run replaces the published tables and charts.
 bench: RESULTS = $(if $(N)$(T)$(PATRONI_N)$(ARGS),$(CARGO_TARGET_DIR)/bench,integration/benchmarks)
 bench: ## a report with charts: twelve kinds of work and failovers, beside Patroni with PgBouncer and HAProxy (BASE=commit: an earlier Quorate too; ARGS=--help)
 	@scripts/setup --no-python --bench --proxies
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench
 	$(if $(BASE),base=$$(QUORATE_PREVIOUS=$(BASE) scripts/previous-release --release);) \
 	$(CARGO_TARGET_DIR)/release/bench --record $(RESULTS) $(if $(BASE),--base "$$base") $(if $(T),--seconds $(T)) \
 		$(if $(N),--rounds $(N)) $(if $(PATRONI_N),--patroni-rounds $(PATRONI_N)) $(ARGS)
@@ -163,41 +174,41 @@ bench-failover: ## only the failovers of that (N=30: so many of each kind, witho
 
 bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-proxy
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-proxy
 	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
 
 bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to integration/benchmarks (T=10: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-throttle --example turn_cost
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-throttle --example turn_cost
 	$(CARGO_TARGET_DIR)/release/examples/turn_cost
 	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
 
 bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --backups
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
 	$(CARGO_TARGET_DIR)/release/bench-backup $(if $(T),--seconds $(T),--document integration/benchmarks/backup.md) $(ARGS)
 
 bench-large: ## a report: 5 GB under writes through failures, also on slow machines, beside Patroni, to integration/benchmarks (N=20: pgbench's scale, only shown)
 	@scripts/setup --no-python --bench
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-large
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-large
 	$(CARGO_TARGET_DIR)/release/bench-large $(if $(N),--scale $(N),--document integration/benchmarks/large.md) $(ARGS)
 
 bench-geo: ## a report: a second region's lag, cost and switches, beside an asynchronous standby, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-geo
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-geo
 	$(CARGO_TARGET_DIR)/release/bench-geo $(if $(T),--seconds $(T),--document integration/benchmarks/geo.md) $(ARGS)
 
 bench-import: ## a report: an import of 2 GB beside pg_dump and pg_restore, to integration/benchmarks (N=200: megabytes, only shown)
 	@scripts/setup --no-python
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-import
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-import
 	$(CARGO_TARGET_DIR)/release/bench-import $(if $(N),--megabytes $(N),--document integration/benchmarks/import.md)
 
 bench-streams: ## a report: a consumer beside plain PostgreSQL, its failovers, and a major upgrade, to integration/benchmarks
 	@scripts/setup --no-python --majors
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-streams
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-streams
 	$(CARGO_TARGET_DIR)/release/bench-streams --document integration/benchmarks/streams.md
 
 bench-tenants: ## a report: a unit applied to 1,000 tenants that sleep, and a node replaced, to integration/benchmarks (N=50: tenants, only shown)
 	@scripts/setup --no-python
-	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-tenants
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-tenants
 	$(CARGO_TARGET_DIR)/release/bench-tenants $(if $(N),--tenants $(N),--document integration/benchmarks/tenants.md) $(ARGS)

@@ -14,6 +14,21 @@ pub fn target() -> PathBuf {
     root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
+/// The directory for what is shared between clones.
+pub fn cache() -> Option<PathBuf> {
+    let given = std::env::var_os("XDG_CACHE_HOME").filter(|path| !path.is_empty()).map(PathBuf::from);
+    Some(given.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("quorate"))
+}
+
+/// What `cargo metadata` says of the workspace's own packages.
+pub fn metadata() -> anyhow::Result<serde_json::Value> {
+    let output = cargo("metadata --no-deps --offline --format-version=1")
+        .output()
+        .context("running cargo metadata")?;
+    ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).context("reading cargo metadata")
+}
+
 /// A command without the variables by which `cargo run` describes this package. Build scripts watch some of them, so a
 /// nested Cargo would rebuild dependencies.
 pub fn command(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {

@@ -19,7 +19,16 @@ fn three() -> ClusterOptions {
 
 #[test]
 fn a_scrub_finds_damage_and_only_that() {
-    let busy = Duration::from_secs(size::pick(8, 600));
+    scrub_and_damage(Duration::from_secs(size::pick(8, 30)));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_ten_minutes_of_scrubs_raise_no_false_alarm() {
+    scrub_and_damage(Duration::from_secs(600));
+}
+
+fn scrub_and_damage(busy: Duration) {
     with_cluster(ClusterOptions { limit: Some(busy + 3 * HEAL_LIMIT), ..three() }, async |cluster| {
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let ports = Vec::from_iter(cluster.nodes().iter().map(Node::app));

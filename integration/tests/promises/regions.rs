@@ -66,9 +66,20 @@ fn a_server_switches_its_region_and_survives_its_loss() {
     });
 }
 
+/// The two rounds lose their region in different ways.
 #[test]
 #[ignore = "make test-all"]
-fn thirty_switches_and_ten_lost_regions_under_the_ledger() {
+fn every_kind_of_switch_and_loss_under_the_ledger() {
+    switches_and_losses(2);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_thirty_switches_and_ten_lost_regions_under_the_ledger() {
+    switches_and_losses(10);
+}
+
+fn switches_and_losses(round_count: usize) {
     let seed = size::seed();
     eprintln!("QUORATE_SEED={seed}");
     with_regions(
@@ -76,7 +87,7 @@ fn thirty_switches_and_ten_lost_regions_under_the_ledger() {
         async |regions| {
             let mut report = FaultReport::default();
             regions.copy_demo().await?;
-            rounds::run(regions, (size::pick(2, 10), seed), &mut report).await?;
+            rounds::run(regions, (round_count, seed), &mut report).await?;
             eprintln!("{}\n{}", report.table(), report.totals());
             Ok(())
         },

@@ -8,6 +8,7 @@ use crate::applications::login;
 use crate::coordinator_loss::{GAP_LIMIT, begin};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
+use quorate_integration::faults::{ClusterFault, ClusterFaultKind};
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::stream::{self, LedgerStream};
 use quorate_integration::{
@@ -101,18 +102,30 @@ async fn nothing_is_sent_without_a_quorum(
 
 #[test]
 #[ignore = "make test-all"]
-fn two_hundred_faults_on_15() {
-    faults_on(None);
+fn every_kind_of_fault_on_15() {
+    faults_on(None, faults::each_once);
 }
 
 #[test]
 #[ignore = "make test-all"]
-fn two_hundred_faults_on_18() {
-    faults_on(Some(18));
+fn every_kind_of_fault_on_18() {
+    faults_on(Some(18), faults::each_once);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_two_hundred_faults_on_15() {
+    faults_on(None, |seed, kinds| faults::random(seed, 200, kinds));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_two_hundred_faults_on_18() {
+    faults_on(Some(18), |seed, kinds| faults::random(seed, 200, kinds));
 }
 
 /// One consumer follows all the time. The other is away for ten faults at a time.
-fn faults_on(major: Option<u32>) {
+fn faults_on(major: Option<u32>, draw: fn(u64, &[ClusterFaultKind]) -> Vec<ClusterFault>) {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(size::seed);
     eprintln!("SEED={seed}");
     let (pg_bin, limit) =
@@ -126,7 +139,7 @@ fn faults_on(major: Option<u32>) {
                 LedgerStream::create(&ports[1], "away").await?,
             );
             live.start(&ports, "live");
-            for batch in faults::random(seed, 200, &faults::possible(cluster)).chunks(10) {
+            for batch in draw(seed, &faults::possible(cluster)).chunks(10) {
                 faults::run(cluster, batch, Some(limit)).await?;
                 away.start(&ports, "away");
                 eprintln!(

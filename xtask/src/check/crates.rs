@@ -1,7 +1,7 @@
 //! Which crate may depend on which. A new dependency between crates needs a change of this table, and so a reason.
 
-use crate::workspace::cargo;
-use anyhow::{Context, ensure};
+use crate::workspace;
+use anyhow::Context;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -86,12 +86,7 @@ pub struct Edge {
 
 /// The edges that Cargo sees, dev- and build-dependencies included.
 pub fn of_workspace() -> anyhow::Result<Vec<Edge>> {
-    let output = cargo("metadata --no-deps --offline --format-version=1")
-        .output()
-        .context("running cargo metadata")?;
-    ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).context("reading cargo metadata")?;
-    parse(&metadata)
+    parse(&workspace::metadata()?)
 }
 
 fn parse(metadata: &Value) -> anyhow::Result<Vec<Edge>> {

@@ -1,12 +1,14 @@
 //! Checks of the repository's structure. Each is a pure function from sources to a list of problems.
 
 mod crates;
+mod jobs;
 mod links;
 mod modules;
 mod names;
 mod rules;
-mod sources;
+pub mod sources;
 
+use crate::job_table::JobTable;
 use crate::workspace;
 
 pub fn run() -> anyhow::Result<()> {
@@ -19,6 +21,7 @@ pub fn run() -> anyhow::Result<()> {
         modules::cycles(&sources),
         names::duplicates(&sources),
         rules::problems(&sources),
+        jobs::problems(&JobTable::read()?, &sources, |path| root.join(path).exists()),
         links::dead(&sources, |path| root.join(path).exists()),
     ]
     .concat();

@@ -1,14 +1,19 @@
 //! Builds the workspace and finds its test binaries.
 
-use crate::workspace::{cargo, command};
+use crate::workspace::{cargo, command, script};
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 /// Every test, and the programs that tests run.
-pub const BUILD_ALL: &str = "--tests --bin quorate --bin model --bin sim";
-pub const BUILD_FOR_CLUSTERS: &str = "--test promises --bin quorate";
+pub const BUILD_ALL: &str = "--workspace --tests --bin quorate --bin model --bin sim";
+pub const BUILD_FOR_CLUSTERS: &str = "--workspace --test promises --bin quorate";
+pub const SETUP_QUICK: &[&str] = &["--quick"];
+pub const SETUP_FULL: &[&str] =
+    &["--drivers", "--majors", "--containers", "--fuzz", "--regress", "--minio", "--browser"];
 
 pub struct TestBinary {
     /// The package's directory, and the target unless it is the library: `proxy`, `proxy postgres`.
@@ -38,14 +43,32 @@ impl TestBinary {
     }
 }
 
-pub fn build(targets: &str) -> anyhow::Result<Vec<TestBinary>> {
-    let mut build = cargo(&format!("build --workspace {targets} --message-format=json-render-diagnostics"));
+/// Cargo's flags for the programs that these jobs run, if they run any.
+pub fn targets_for(jobs: &BTreeSet<String>) -> Option<String> {
+    let programs =
+        [("cluster ", " --test promises --bin quorate"), ("model", " --bin model"), ("sim", " --bin sim")];
+    let needed = programs.into_iter().filter(|(prefix, _)| jobs.iter().any(|job| job.starts_with(prefix)));
+    let flags: String = needed.map(|(_, flags)| flags).collect();
+    (!flags.is_empty()).then(|| format!("--workspace{flags}"))
+}
+
+/// Builds `targets`, and meanwhile installs what `flags` name.
+pub fn prepare(targets: &str, flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
+    let began = Instant::now();
+    let mut installing = script("setup", flags).spawn()?;
+    let binaries = build(targets);
+    ensure!(installing.wait()?.success(), "scripts/setup failed");
+    println!("setup and build took {} s", began.elapsed().as_secs());
+    binaries
+}
+
+fn build(targets: &str) -> anyhow::Result<Vec<TestBinary>> {
+    let mut build = cargo(&format!("build {targets} --message-format=json-render-diagnostics"));
     let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "the build failed");
     let mut binaries: Vec<TestBinary> =
         String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect();
-    // Those that start PostgreSQL take longest and go first.
-    binaries.sort_by_key(|b| (!b.name.ends_with("postgres") && b.name != "reconfig-agent", b.name.clone()));
+    binaries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(binaries)
 }
 

@@ -1,9 +1,9 @@
 //! Runs one program of the test suite and counts its results.
 
 use super::memory;
-use crate::workspace::target;
+use crate::workspace::{script, target};
 use std::fs::File;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ pub struct Job {
     prints_results: bool,
     /// Used instead of the seed of the run.
     seed: Option<u64>,
+    /// An estimate of how much longer the job takes than in the quick run.
+    pub extra_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,13 +59,18 @@ pub fn log_directory() -> PathBuf {
     target().join("test-logs")
 }
 
+/// The name of a job or a run as a file name.
+pub fn file_name(name: &str) -> String {
+    name.replace(|c: char| !c.is_alphanumeric() && c != '_', "-")
+}
+
 impl Job {
     pub fn tests(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: true, seed: None }
+        Job { name: name.into(), command, prints_results: true, seed: None, extra_seconds: 0 }
     }
 
     pub fn step(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: false, seed: None }
+        Job { name: name.into(), command, prints_results: false, seed: None, extra_seconds: 0 }
     }
 
     pub fn name(&self) -> &str {
@@ -74,16 +81,15 @@ impl Job {
         Job { name: format!("{} with seed {seed}", self.name), seed: Some(seed), ..self }
     }
 
-    /// Uses only the processor time that other jobs leave (`SCHED_IDLE`).
-    pub fn when_idle(mut self) -> Job {
-        // SAFETY: the closure makes one system call, with a zeroed plain struct.
-        unsafe {
-            self.command.pre_exec(|| {
-                libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed());
-                Ok(())
-            });
+    /// Runs the job by `scripts/in-cpu-group` with these flags, so that a job with many processes cannot starve another.
+    pub fn in_cpu_group(self, flags: &[&str]) -> Job {
+        let mut command = script("in-cpu-group", flags);
+        command.arg(self.command.get_program()).args(self.command.get_args());
+        command.envs(self.command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        if let Some(directory) = self.command.get_current_dir() {
+            command.current_dir(directory);
         }
-        self
+        Job { command, ..self }
     }
 
     pub fn run(mut self, size: &str, seed: u64) -> JobResult {
@@ -94,7 +100,7 @@ impl Job {
             .env("PROPTEST_RNG_SEED", &seed);
         self.command.envs(memory::directory().filter(|_| size == "quick").map(|path| ("TMPDIR", path)));
         let began = Instant::now();
-        let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
+        let log = log_directory().join(file_name(&self.name)).with_extension("log");
         let mut processor_seconds = 0;
         let ended = self.wait(&log, &mut processor_seconds);
         let mut output =

@@ -13,7 +13,7 @@ pub fn cheap() -> Vec<Job> {
         Job::step("lint licences", script("deny", &["licences"])),
         Job::step("lint formatting", cargo("fmt --all --check")),
         // A build may have replaced this program's file since it started.
-        Job::step("lint structure", command("/proc/self/exe", &["check"])),
+        Job::step("lint structure", command(format!("/proc/{}/exe", std::process::id()), &["check"])),
     ];
     jobs.extend(OTHER_WORKSPACES.map(|(name, directory)| {
         let check = cargo(&format!("fmt --check --manifest-path {directory}/Cargo.toml"));
@@ -26,8 +26,9 @@ pub fn python() -> Job {
     Job::step("lint python", script("lint-python", &[]))
 }
 
-pub fn clippy() -> Job {
-    Job::step("lint clippy", cargo("clippy --workspace --all-targets --keep-going -- -D warnings"))
+/// `packages` has Cargo's flags that select them.
+pub fn clippy(packages: &str) -> Job {
+    Job::step("lint clippy", cargo(&format!("clippy {packages} --all-targets --keep-going -- -D warnings")))
 }
 
 /// The lints that the quick run leaves out.

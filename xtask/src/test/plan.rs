@@ -1,93 +1,114 @@
-//! The jobs of a test run, in stages.
-//!
-//! Cluster tests run one at a time, because two clusters on a small machine miss each other's deadlines. They mostly
-//! wait, so work without deadlines runs beside them at idle priority.
+//! The jobs of each test run, in stages.
 
 use super::binaries::TestBinary;
 use super::job::Job;
 use super::lint;
+use super::stage::TestStage;
+use crate::job_table::JobTable;
 use crate::workspace::{cargo, command, script, target};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use std::collections::BTreeMap;
 
 const FUZZ_SECONDS: &str = "30";
 pub const QUICK_SIM_SEEDS: u64 = 4;
 const FULL_SIM_SEEDS: u64 = 100;
+/// A rough time for a cluster test that the quick run omits. It only orders the jobs.
+const LONG_TEST_SECONDS: u64 = 60;
+/// Marks the cluster tests that only repeat what another test does.
+const SOAK_MARK: &str = "::soak_";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TestSize {
-    /// `make test`
     Quick,
-    /// `make test-all`
+    /// Every kind of test and fault, once.
     Full,
+    /// The repetitions.
+    Soak,
 }
 
 impl TestSize {
     pub fn pick<T>(self, quick: T, full: T) -> T {
-        if self == TestSize::Full { full } else { quick }
-    }
-}
-
-pub struct TestStage {
-    pub name: &'static str,
-    pub jobs: Vec<Job>,
-    /// How many of `jobs` run at a time.
-    pub lanes: usize,
-    /// Run one at a time beside `jobs`, at idle priority.
-    pub background: Vec<Job>,
-}
-
-impl TestStage {
-    pub fn new(name: &'static str, lanes: usize, jobs: Vec<Job>) -> TestStage {
-        TestStage { name, jobs, lanes, background: Vec::new() }
+        if self == TestSize::Quick { quick } else { full }
     }
 
-    pub fn retain(&mut self, keep: impl Fn(&Job) -> bool) {
-        self.jobs.retain(&keep);
-        self.background.retain(&keep);
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.jobs.is_empty() && self.background.is_empty()
+    pub fn make_target(self) -> &'static str {
+        match self {
+            TestSize::Quick => "test",
+            TestSize::Full => "test-all",
+            TestSize::Soak => "soak",
+        }
     }
 }
 
 pub fn checks() -> TestStage {
-    TestStage::new("checks", 2, lint::cheap())
+    TestStage { name: "checks", parallel: lint::cheap(), ..TestStage::default() }
 }
 
-/// The stages that follow the build.
-pub fn tests(binaries: &[TestBinary], size: TestSize, seed: u64) -> anyhow::Result<Vec<TestStage>> {
-    let mut clusters = TestStage::new("cluster tests", 1, cluster(binaries, size, "")?);
-    let (model, sim) =
-        (model(size.pick(&["--quick"], &[])), sim(seed, size.pick(QUICK_SIM_SEEDS, FULL_SIM_SEEDS)));
-    let mut alone = TestStage::new("container tests", 1, Vec::new());
-    match size {
-        TestSize::Quick => clusters.background = vec![model, sim, lint::clippy(), lint::python()],
-        TestSize::Full => {
-            // Idle priority counts only within a CPU group, so it would not spare containers.
-            alone.jobs.extend(clusters.jobs.extract_if(.., |job| job.name() == "cluster containers"));
-            let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
-            clusters.jobs.extend(["pipeline", "isolation", "regress", "import"].map(suite));
-            clusters.jobs.push(Job::step("kernel", script("kernel-test", &[])));
-            // Two cluster tests need these programs, and would otherwise wait for their builds.
-            let mut drivers =
-                cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
-            drivers.arg(target().join("drivers"));
-            clusters.background = vec![
-                Job::step("build for drivers", drivers),
-                Job::step("build for fleet and upgrade", script("previous-release", &[])),
-                model,
-                fuzz(None),
-                sim,
-                lint::clippy(),
-                lint::python(),
-            ];
-            clusters.background.extend(lint::slow());
-        }
+/// The stages of the quick run that follow the build.
+pub fn quick(binaries: &[TestBinary], table: &JobTable, seed: u64) -> anyhow::Result<Vec<TestStage>> {
+    let mut clusters = TestStage::new("cluster tests", cluster(binaries, TestSize::Quick, "")?, table);
+    let mut units = unit(binaries, "")?;
+    // Simulations have no deadlines, so they can use the CPU time that the clusters leave.
+    clusters.background = units.extract_if(.., |job| job.name().contains("sim ")).collect();
+    clusters.background.extend([
+        model(&["--quick"]),
+        sim(seed, QUICK_SIM_SEEDS),
+        lint::python(),
+        lint::clippy("--workspace"),
+    ]);
+    Ok(vec![TestStage::new("unit tests", units, table), clusters])
+}
+
+/// The stages of `make test-all` or `make soak`. No build or simulation runs beside their cluster tests.
+pub fn long(
+    binaries: &[TestBinary],
+    table: &JobTable,
+    size: TestSize,
+    seed: u64,
+) -> anyhow::Result<Vec<TestStage>> {
+    let mut clusters = cluster(binaries, size, "")?;
+    if size == TestSize::Soak {
+        return Ok(vec![TestStage::serial("repetitions", clusters)]);
     }
-    // Unit tests mostly wait for PostgreSQL or for timers.
-    Ok(vec![TestStage::new("unit tests", 2, unit(binaries, "")?), clusters, alone])
+    // Containers are outside the lanes' CPU groups, the fleet has eight nodes, and the suites share one fixed port.
+    let is_large = |job: &mut Job| ["cluster containers", "cluster fleet"].contains(&job.name());
+    let mut large: Vec<Job> = clusters.extract_if(.., is_large).collect();
+    let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
+    large.extend(["pipeline", "isolation", "regress", "import"].map(suite));
+    large.push(Job::step("kernel", script("kernel-test", &[])));
+    Ok(vec![
+        checks(),
+        TestStage::new("unit tests", unit(binaries, "")?, table),
+        TestStage::new("builds, lints and simulations", computations(seed), table),
+        TestStage::new("cluster tests", clusters, table),
+        TestStage::serial("tests that need the whole machine", large),
+    ])
+}
+
+/// The jobs of the full run that keep a CPU busy and have no deadlines.
+fn computations(seed: u64) -> Vec<Job> {
+    // Some cluster tests need these programs, and would otherwise wait for their builds.
+    let mut drivers =
+        cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
+    drivers.arg(target().join("drivers"));
+    let sim = ["sim", "ARGS=", &format!("FROM={seed}"), &format!("SEEDS={FULL_SIM_SEEDS}")];
+    let mut jobs = vec![
+        Job::tests("model", command("make", &["model", "ARGS=", "BOUND=small"])),
+        Job::tests("sim", command("make", &sim)),
+        Job::step("build for drivers", drivers),
+        Job::step("build for fleet and upgrade", script("previous-release", &[])),
+        fuzz(None),
+        lint::clippy("--workspace"),
+        lint::python(),
+    ];
+    jobs.extend(lint::slow());
+    jobs
+}
+
+/// The stage for jobs that were chosen by name.
+pub fn selected(jobs: Vec<Job>, table: &JobTable) -> anyhow::Result<TestStage> {
+    ensure!(!jobs.is_empty(), "no test has that name; hint: cargo test --workspace -- --list");
+    Ok(TestStage::new("selected tests", jobs, table))
 }
 
 pub fn unit(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
@@ -106,39 +127,50 @@ pub fn unit(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
 
 /// One job for each module with a test whose name contains `filter`.
 pub fn cluster(binaries: &[TestBinary], size: TestSize, filter: &str) -> anyhow::Result<Vec<Job>> {
-    let binary = binaries.iter().find(|binary| binary.starts_clusters());
-    let binary = binary.context("the cluster tests were not built")?;
-    let long = size.pick(binary.list(&["--ignored", filter])?, Vec::new());
-    let job = |(module, tests)| {
-        // The long tests of backups mostly wait, and have no short deadlines.
-        let threads = if module == "backups" { size.pick("1", "2") } else { "1" };
+    let Some(binary) = binaries.iter().find(|binary| binary.starts_clusters()) else { return Ok(Vec::new()) };
+    let long = binary.list(&["--ignored", filter])?;
+    let kind = if size == TestSize::Soak { "soak" } else { "cluster" };
+    let job = |(module, tests): (String, Vec<String>)| {
         let mut command =
-            binary.command(&["--test-threads", threads, "--nocapture", "--include-ignored", "--exact"]);
-        command.args(tests);
-        Job::tests(format!("cluster {module}"), command)
+            binary.command(&["--test-threads", "1", "--nocapture", "--include-ignored", "--exact"]);
+        command.args(&tests);
+        let mut job = Job::tests(format!("{kind} {module}"), command);
+        job.extra_seconds =
+            LONG_TEST_SECONDS * tests.iter().filter(|test| long.contains(test)).count() as u64;
+        job
     };
-    Ok(modules(binary.list(&[filter])?, &long, filter)?.into_iter().map(job).collect())
+    Ok(modules(binary.list(&[filter])?, &long, size, filter)?.into_iter().map(job).collect())
 }
 
-/// The `tests` that are not `excluded`, by module. A filter that is a module's name selects that module alone.
+/// The `tests` that a run of this size has, by module. A filter that is a module's name selects that module alone.
 fn modules(
     tests: Vec<String>,
-    excluded: &[String],
+    long: &[String],
+    size: TestSize,
     filter: &str,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+    // A filter that matches only soak tests runs them in the full run too.
+    let names_only_repetitions = tests.iter().all(|test| test.contains(SOAK_MARK));
+    let is_included = |test: &String| match size {
+        TestSize::Quick => !long.contains(test),
+        TestSize::Full => names_only_repetitions || !test.contains(SOAK_MARK),
+        TestSize::Soak => test.contains(SOAK_MARK),
+    };
     let mut modules: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for test in tests {
         let module = modules.entry(test.split("::").next().unwrap_or_default().to_owned()).or_default();
-        module.extend((!excluded.contains(&test)).then_some(test));
+        module.extend(Some(test).filter(is_included));
     }
     if modules.contains_key(filter) {
         modules.retain(|module, _| module == filter);
     }
-    for (module, tests) in &modules {
-        ensure!(!filter.is_empty() || !tests.is_empty(), "the promise {module} has no quick test");
+    if size == TestSize::Quick && filter.is_empty() {
+        for (module, tests) in &modules {
+            ensure!(!tests.is_empty(), "the promise {module} has no quick test");
+        }
     }
     if !modules.is_empty() && modules.values().all(Vec::is_empty) {
-        bail!("\"{filter}\" names only long tests; hint: make test-all TEST={filter}");
+        bail!("\"{filter}\" names no test of make {}; hint: make test-all TEST={filter}", size.make_target());
     }
     modules.retain(|_, tests| !tests.is_empty());
     Ok(modules)
@@ -167,7 +199,7 @@ mod tests {
         let all = ["switchover::short", "switchover::long", "switchover_loss::long"];
         let tests = all.iter().filter(|test| test.contains(filter)).map(|test| test.to_string()).collect();
         let excluded: Vec<String> = excluded.iter().map(|test| test.to_string()).collect();
-        Ok(modules(tests, &excluded, filter)?.into_values().flatten().collect())
+        Ok(modules(tests, &excluded, TestSize::Quick, filter)?.into_values().flatten().collect())
     }
 
     #[test]
@@ -178,6 +210,16 @@ mod tests {
         );
         let refusal = select(&["switchover_loss::long"], "").unwrap_err().to_string();
         assert_eq!(refusal, "the promise switchover_loss has no quick test");
+    }
+
+    #[test]
+    fn every_test_is_in_the_full_run_or_in_the_soak() {
+        let all = ["a::short", "a::long", "a::soak_often", "b::short"].map(str::to_owned);
+        let of = |size| {
+            Vec::from_iter(modules(all.to_vec(), &all[1..3], size, "").unwrap().into_values().flatten())
+        };
+        assert_eq!(of(TestSize::Full), ["a::short", "a::long", "b::short"]);
+        assert_eq!(of(TestSize::Soak), ["a::soak_often"]);
     }
 
     #[test]

@@ -1,26 +1,53 @@
 //! Runs stages of jobs and reports their results.
 
 use super::job::{self, Job, JobResult};
-use super::plan::{TestSize, TestStage};
-use super::progress::TestProgress;
+use super::plan::TestSize;
+use super::results::KeptResults;
+use super::stage::TestStage;
+use super::tree::SourceTree;
+use crate::job_table::{self, JobTable};
 use anyhow::ensure;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Instant;
 
 /// How a test says that this machine lacks what it needs.
 const LEFT_OUT: &str = "left out";
+/// How many jobs run side by side, given a CPU for each.
+const LANES: usize = 2;
+
+fn failures_file() -> PathBuf {
+    job::log_directory().join("failed")
+}
+
+/// The jobs that failed in the last run.
+pub fn last_failures() -> BTreeSet<String> {
+    std::fs::read_to_string(failures_file()).unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+/// Whether a job took clearly longer than the table says.
+fn is_overrun(seconds: u64, expected: u64) -> bool {
+    seconds > expected + expected / 2 + 10
+}
 
 pub struct TestRunner<'a> {
     size: TestSize,
     seed: u64,
-    progress: Option<&'a TestProgress>,
+    table: &'a JobTable,
+    kept: Option<&'a KeptResults<'a>>,
     began: Instant,
     results: Mutex<Vec<JobResult>>,
 }
 
 impl<'a> TestRunner<'a> {
-    pub fn new(size: TestSize, seed: u64, progress: Option<&'a TestProgress>) -> TestRunner<'a> {
-        TestRunner { size, seed, progress, began: Instant::now(), results: Mutex::default() }
+    pub fn new(
+        size: TestSize,
+        seed: u64,
+        table: &'a JobTable,
+        kept: Option<&'a KeptResults<'a>>,
+    ) -> TestRunner<'a> {
+        TestRunner { size, seed, table, kept, began: Instant::now(), results: Mutex::default() }
     }
 
     /// The quick run starts no job after a failure. The full run takes too long to learn of one failure at a time.
@@ -33,25 +60,33 @@ impl<'a> TestRunner<'a> {
             return;
         }
         println!("\n== {}, after {} s", stage.name, self.began.elapsed().as_secs());
-        let jobs = Mutex::new(stage.jobs.into_iter());
-        let background = Mutex::new(stage.background.into_iter().map(Job::when_idle));
+        let queue = |jobs: Vec<Job>, flags: &'static [&str]| {
+            Mutex::new(jobs.into_iter().map(move |job| job.in_cpu_group(flags)))
+        };
+        let parallel = queue(stage.parallel, &[]);
+        let alone = queue(stage.alone, &[]);
+        let background = queue(stage.background, &["--idle"]);
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         std::thread::scope(|scope| {
-            for _ in 0..stage.lanes {
-                scope.spawn(|| self.run_lane(&jobs));
-            }
-            self.run_lane(&background);
+            scope.spawn(|| self.run_lane(&background));
+            std::thread::scope(|lanes| {
+                for _ in 0..LANES.min(cpus) {
+                    lanes.spawn(|| self.run_lane(&parallel));
+                }
+            });
+            self.run_lane(&alone);
         });
     }
 
     fn run_lane(&self, queue: &Mutex<impl Iterator<Item = Job>>) {
         for job in std::iter::from_fn(|| queue.lock().next()).take_while(|_| !self.is_stopped()) {
             let mut result = job.run(self.size.pick("quick", "full"), self.seed);
-            if self.size == TestSize::Full && result.output.contains(LEFT_OUT) {
+            if self.size != TestSize::Quick && result.output.contains(LEFT_OUT) {
                 result.counts.failed = result.counts.failed.max(1);
             }
             result.print();
-            if let Some(progress) = self.progress.filter(|_| result.counts.failed == 0) {
-                progress.record(&result.name);
+            if let Some(kept) = self.kept {
+                kept.record(&result.name, result.counts.failed == 0, SourceTree::current().as_ref());
             }
             self.results.lock().push(result);
         }
@@ -78,6 +113,17 @@ impl<'a> TestRunner<'a> {
         for result in results.iter().take(10) {
             println!("{:>6} s {:>4} s busy  {}", result.seconds, result.processor_seconds, result.name);
         }
+        for result in results.iter().filter(|_| self.size == TestSize::Quick) {
+            let expected = self.table.row(&result.name).map_or(0, |row| row.seconds);
+            if expected > 0 && is_overrun(result.seconds, expected) {
+                println!(
+                    "{} took {} s; {} expects {expected} s",
+                    result.name,
+                    result.seconds,
+                    job_table::PATH
+                );
+            }
+        }
         let sum = |of: fn(&JobResult) -> u32| results.iter().map(of).sum::<u32>();
         println!(
             "\n{} passed, {} failed, {} skipped, with seed {}",
@@ -88,6 +134,7 @@ impl<'a> TestRunner<'a> {
         );
         let failed: Vec<&str> =
             results.iter().filter(|r| r.counts.failed > 0).map(|r| r.name.as_str()).collect();
+        std::fs::write(failures_file(), failed.join("\n"))?;
         ensure!(failed.is_empty(), "FAILED: {}", failed.join(", "));
         Ok(())
     }
@@ -100,10 +147,11 @@ mod tests {
 
     /// Runs each script as a stage of its own, and returns the number of failures of each that ran.
     fn failures(test: &str, size: TestSize, scripts: &[&str]) -> Vec<u32> {
-        let runner = TestRunner::new(size, 7, None);
+        let table = JobTable::default();
+        let runner = TestRunner::new(size, 7, &table, None);
         for script in scripts {
             let job = Job::step(format!("test of the runner {test}"), command("sh", &["-c", script]));
-            runner.run(TestStage::new("stage", 2, vec![job]));
+            runner.run(TestStage::new("stage", vec![job], &table));
         }
         runner.results.into_inner().iter().map(|result| result.counts.failed).collect()
     }

@@ -4,7 +4,7 @@ use super::LIMIT;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
-use quorate_integration::{AdminClient, Cluster, binaries, nemesis, process, wait};
+use quorate_integration::{AdminClient, Cluster, binaries, nemesis, process, size, wait};
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -15,6 +15,27 @@ pub enum Victim<'a> {
     Plain(&'a PlainCluster),
     /// Of the first of these databases that has a running one.
     Primary(&'a [&'a str]),
+}
+
+/// How many of the victims are killed at each step, each in a round of its own.
+#[derive(Clone, Copy, PartialEq)]
+pub enum VictimsPerStep {
+    /// The victims take turns, and the seed says which begins.
+    One,
+    All,
+}
+
+impl VictimsPerStep {
+    pub fn rounds<S: Copy, V: Copy>(self, steps: impl IntoIterator<Item = S>, victims: &[V]) -> Vec<(S, V)> {
+        if self == VictimsPerStep::All {
+            return steps
+                .into_iter()
+                .flat_map(|step| victims.iter().map(move |victim| (step, *victim)))
+                .collect();
+        }
+        let first = size::seed() as usize % victims.len();
+        steps.into_iter().zip(victims.iter().copied().cycle().skip(first)).collect()
+    }
 }
 
 pub async fn kill_primary(cluster: &Cluster, databases: &[&str]) -> anyhow::Result<()> {
