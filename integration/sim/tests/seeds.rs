@@ -40,6 +40,7 @@ fn finds(plant: &str, invariants: &[&str], known: u64, seeds: u64) {
             text.lines().filter(|l| l.starts_with(&format!("seed {seed}: "))).collect();
         if violations.iter().any(|l| invariants.iter().any(|i| l.contains(&format!(": {i}: ")))) {
             assert!(!output.status.success(), "a violation fails the seed");
+            println!("{plant} was found by seed {seed}; seed {known} is tried first");
             return;
         }
         // The planted bug may also prevent recovery. Any other violation is a different bug.
@@ -60,7 +61,7 @@ fn a_disk_that_forgets_what_it_flushed_is_found() {
 
 #[test]
 fn results_that_leave_without_a_lease_are_found() {
-    finds("no-lease", &["fenced-acks", "fresh-reads", "stable-reads"], 15, 60);
+    finds("no-lease", &["fenced-acks", "fresh-reads", "stable-reads"], 39, 60);
 }
 
 #[test]
