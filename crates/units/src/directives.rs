@@ -81,6 +81,23 @@ fn directive(comment: &str, is_liquibase: bool) -> Option<Directive> {
     }
 }
 
+/// Recognises the markers of unknown tools: two short comments that differ only in "up" and "down", as in `-- rambler up`.
+fn find_marker_pairs(comments: &[ScriptComment<'_>], directives: &mut [Option<Directive>]) {
+    const MAX_WORDS: usize = 3;
+    let words = comments.iter().map(|comment| lower_case_words(comment.text)).enumerate();
+    let short = Vec::from_iter(words.filter(|(_, words)| words.len() <= MAX_WORDS));
+    let positions = BTreeMap::from_iter(short.iter().map(|(index, words)| (words, *index)));
+    for (down, words) in &short {
+        let Some(at) = words.iter().position(|word| word == "down") else { continue };
+        let mut counterpart = words.clone();
+        counterpart[at] = "up".to_owned();
+        if let Some(&up) = positions.get(&counterpart) {
+            directives[up].get_or_insert(Directive::Up);
+            directives[*down].get_or_insert(Directive::DownHeading);
+        }
+    }
+}
+
 /// Templates fill an unused Down section with a statement such as `SELECT 1`.
 fn has_no_effect(statement: &ScriptStatement) -> bool {
     let selects_constant = statement.words == ["select"] || statement.words == ["select", "1"];
@@ -90,7 +107,8 @@ fn has_no_effect(statement: &ScriptStatement) -> bool {
 pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatement]) -> Result<(), LineFault> {
     let is_liquibase =
         comments.iter().any(|comment| comment.text.to_lowercase().contains("liquibase formatted"));
-    let directives = Vec::from_iter(comments.iter().map(|comment| directive(comment.text, is_liquibase)));
+    let mut directives = Vec::from_iter(comments.iter().map(|comment| directive(comment.text, is_liquibase)));
+    find_marker_pairs(comments, &mut directives);
     let has_up = directives.contains(&Some(Directive::Up));
     for (index, comment) in comments.iter().enumerate() {
         let refuse = |why: &str| {
@@ -126,7 +144,8 @@ pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatemen
         if !after.iter().take_while(|statement| statement.line <= end).all(has_no_effect) {
             return refuse(
                 "begins a section that undoes the migration, and Quorate would run that too; \
-                 hint: move the section to a file whose name ends in .down.sql, or delete it",
+                 hint: move the section to a file whose name ends in .down.sql, or delete it; \
+                 if the comment is only a remark, reword it",
             );
         }
     }

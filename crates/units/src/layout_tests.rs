@@ -6,7 +6,7 @@ use crate::layout::select;
 use crate::{DeploymentUnit, ScriptFile};
 use proptest::prelude::*;
 
-const MARKERS: [(&str, &str); 14] = [
+const MARKERS: [(&str, &str); 16] = [
     ("-- +goose Up", "-- +goose Down"),
     ("--+goose up", "  --  +GOOSE\tDOWN "),
     ("-- +migrate Up notransaction", "-- +migrate Down notransaction"),
@@ -20,6 +20,8 @@ const MARKERS: [(&str, &str); 14] = [
     ("", "-- Rollback"),
     ("", "-- Rollback script"),
     ("-- Up: add the table", "-- Down: drop the table"),
+    ("-- rambler up", "-- rambler down"),
+    ("-- UP script", "-- DOWN script"),
     ("-- UP", "-- DOWN (rollback)"),
 ];
 
