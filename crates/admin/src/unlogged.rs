@@ -8,7 +8,7 @@ use quorate_model::settings::BALANCE;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase, SettingOwner, SqlError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// This database fact holds the list of unlogged tables while the database sleeps, or [`NO_TABLES`].
 pub const SLEPT_TABLES: &str = "sleep.unlogged_tables";
@@ -53,6 +53,20 @@ pub(crate) async fn warn(session: &StatementContext, map: &PartitionMap, databas
         let message =
             format!("a switchover empties unlogged tables, and {names}{more} could not be checked for any");
         session.send_notice(SqlError::warning(message).hint(HINT)).await;
+    }
+}
+
+/// Names the unlogged tables of a database that has come back from a drop. Its replicas start as standbys, which empties them.
+pub(crate) async fn warn_after_undrop(session: &StatementContext, id: DatabaseId) {
+    let map = session.context.map();
+    let Some(database) = map.databases.get(&id) else { return };
+    let name = map.full_name(database);
+    match timeout(LIMIT, tables_of(session.context.as_ref(), &map, database)).await.ok().flatten() {
+        Some(tables) if tables.is_empty() => {}
+        Some(tables) => {
+            session.warn(format!("{name} is back without the rows of its unlogged tables: {tables}")).await
+        }
+        None => session.warn(format!("if {name} has unlogged tables, they come back empty")).await,
     }
 }
 

@@ -57,7 +57,8 @@ impl AdminStatement for DropDatabase {
             let name = &self.name;
             session
                 .notice(format!(
-                    "its data is kept for a time (SHOW DROPPED); UNDROP DATABASE {name} brings it back"
+                    "its data is kept for a time (SHOW DROPPED); UNDROP DATABASE {name} brings it back, except for \
+                     the rows of unlogged tables"
                 ))
                 .await;
             if let Some(sleeper) = sleeper

@@ -148,6 +148,7 @@ impl AdminStatement for UndropDatabase {
             _ => error,
         })?;
         wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
+        crate::unlogged::warn_after_undrop(session, database).await;
         Ok(StatementResult::Done("UNDROP DATABASE"))
     }
 }

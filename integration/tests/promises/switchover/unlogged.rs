@@ -73,6 +73,13 @@ fn each_statement_names_the_tables_if_it_switches_over() {
         expect_warning(&admin, &format!("REBUILD REPLICA demo.app ON {primary}"), true).await?;
         cluster.wait_failover(DEMO_DATABASE, &primary, HEAL_LIMIT).await?;
         admin.until_row("SHOW STATUS", &[("severity", "ok")], HEAL_LIMIT).await?;
+        admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
+        admin.rows_within("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
+        let found = warnings(&admin);
+        ensure!(
+            found == ["demo.app is back without the rows of its unlogged tables: public.carts"],
+            "{found:?}"
+        );
         let primary = healthy().await?.primary()?.node.clone();
         expect_warning(&admin, &format!("REMOVE NODE {primary} NOWAIT"), true).await
     });

@@ -248,6 +248,7 @@ impl AdminStatement for UndoRestore {
             ))
             .await;
         set_aside::wait_until_back(session, former, &name.to_string()).await;
+        crate::unlogged::warn_after_undrop(session, former).await;
         set_aside::wait_until_set_aside(session, database).await;
         if session.context.map().databases.contains_key(&database) {
             let text =

@@ -203,7 +203,7 @@ async fn upgrade(
             }
             Ending::Cutover => format!(
                 "{database} is PostgreSQL {to} after {time}, with all {rows} rows. Writers waited {pause:.1} s. \
-                 UNDO RESTORE DATABASE {qualified} goes back, without the writes since."
+                 UNDO RESTORE DATABASE {qualified} goes back, without the writes since and with empty unlogged tables."
             ),
         })
     };
