@@ -48,12 +48,13 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
             ));
         }
         with_reader(&programs, login, async |reader| {
-            let check =
-                || check_extension_tables(&programs, login, reader, &names, &args.extension_data.skipped);
-            check().await?;
+            let skipped = &args.extension_data.skipped;
+            // This check only saves a long dump. If a database cannot be read, the dump or the second check says so.
+            if let Ok(tables) = read_extension_tables(&programs, login, reader, &names, skipped).await {
+                check_extension_tables(&tables)?;
+            }
             dump(&programs, login, reader, &names, &file).await?;
-            // A table may have been added to an extension during the dump.
-            check().await
+            check_extension_tables(&read_extension_tables(&programs, login, reader, &names, skipped).await?)
         })
         .await
     };
@@ -65,22 +66,29 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn check_extension_tables(
+type TablesByDatabase = Vec<(String, Vec<ExtensionTableContents>)>;
+
+async fn read_extension_tables(
     programs: &ClientPrograms,
     login: &ProgramLogin,
     reader: &str,
     databases: &[String],
     skipped: &[String],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<TablesByDatabase> {
     let script = format!("{PLAIN_OUTPUT}SET ROLE {reader};\n{}", extension_tables::contents_script(skipped));
+    let mut found = Vec::new();
     for name in databases.iter().map(String::as_str).filter(|name| *name != MAINTENANCE).chain([MAINTENANCE])
     {
-        let tables = programs.rows::<ExtensionTableContents>(&login.to(name), &script, drop).await;
-        tables
-            .and_then(|tables| extension_tables::check_dump(&tables))
-            .with_context(|| format!("database {name}"))?;
+        let tables = programs.rows(&login.to(name), &script, drop).await;
+        found.push((name.to_owned(), tables.with_context(|| format!("database {name}"))?));
     }
-    Ok(())
+    Ok(found)
+}
+
+fn check_extension_tables(found: &TablesByDatabase) -> anyhow::Result<()> {
+    found.iter().try_for_each(|(name, tables)| {
+        extension_tables::check_dump(tables).with_context(|| format!("database {name}"))
+    })
 }
 
 async fn dump(
