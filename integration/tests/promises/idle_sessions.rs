@@ -92,6 +92,8 @@ impl SessionSet {
             Ok(if count.as_deref() == Some("1") { Ok(()) } else { Err(count) })
         })
         .await?;
+        // That query may still be running. The session's next statement waits until the proxy has its result.
+        set.prepared.value("SELECT 1").await?;
         Ok(set)
     }
 
@@ -117,8 +119,8 @@ impl SessionSet {
         let made = tokio::time::timeout(ANSWER_LIMIT, self.prepared.value("EXECUTE mine")).await;
         let made = made.with_context(|| format!("{node}, prepared: no answer"))?;
         ensure!(
-            made.is_ok_and(|v| v.as_deref() == Some("7MBme")),
-            "{node}: a statement and settings were lost"
+            made.as_ref().is_ok_and(|v| v.as_deref() == Some("7MBme")),
+            "{node}: a statement and settings were lost: {made:?}"
         );
         Ok(())
     }
