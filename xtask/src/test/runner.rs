@@ -14,8 +14,12 @@ use std::time::Instant;
 
 /// How a test says that this machine lacks what it needs.
 const LEFT_OUT: &str = "left out";
-/// How many jobs run side by side, given a CPU for each.
-const LANES: usize = 2;
+
+/// How many jobs run side by side.
+fn lane_count() -> usize {
+    let has_two_cpus = std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() >= 2);
+    if has_two_cpus && std::env::var_os("QUORATE_TEST_ONE_LANE").is_none() { 2 } else { 1 }
+}
 
 fn failures_file() -> PathBuf {
     job::log_directory().join("failed")
@@ -66,11 +70,10 @@ impl<'a> TestRunner<'a> {
         let parallel = queue(stage.parallel, &[]);
         let alone = queue(stage.alone, &[]);
         let background = queue(stage.background, &["--idle"]);
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         std::thread::scope(|scope| {
             scope.spawn(|| self.run_lane(&background));
             std::thread::scope(|lanes| {
-                for _ in 0..LANES.min(cpus) {
+                for _ in 0..lane_count() {
                     lanes.spawn(|| self.run_lane(&parallel));
                 }
             });
