@@ -9,7 +9,8 @@ pub const PROMISES: &str = "integration/tests/promises/";
 #[derive(Debug, PartialEq, Eq)]
 pub struct JobRow {
     pub job: String,
-    pub seconds: u64,
+    pub quick_seconds: u64,
+    pub full_seconds: u64,
     pub runs_alone: bool,
     pub path_prefixes: Vec<String>,
 }
@@ -20,17 +21,18 @@ impl JobRow {
     }
 
     fn parse(line: &str) -> anyhow::Result<JobRow> {
-        let [job, seconds, mode, paths] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
-            bail!("a row has four columns");
+        let [job, quick, full, mode, paths] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+            bail!("a row has five columns");
         };
         let runs_alone = match mode {
             "alone" => true,
             "" => false,
-            _ => bail!("the third column is empty or \"alone\""),
+            _ => bail!("the fourth column is empty or \"alone\""),
         };
         Ok(JobRow {
             job: job.to_owned(),
-            seconds: seconds.parse().context("the second column is a number")?,
+            quick_seconds: quick.parse().context("the second column is a number")?,
+            full_seconds: full.parse().context("the third column is a number")?,
             runs_alone,
             path_prefixes: paths.split_whitespace().map(str::to_owned).collect(),
         })
@@ -70,13 +72,13 @@ mod tests {
     #[test]
     fn rows_are_read_and_a_bad_one_is_refused() {
         let table =
-            JobTable::parse("# why\r\n\r\ncluster a | 12 | alone | ring/ README.md\r\nsim | 3 | |").unwrap();
+            JobTable::parse("# why\r\n\r\ncluster a | 12 | 40 | alone | ring/ README.md\r\nsim | 3 | 9 | |")
+                .unwrap();
         let row = table.row("cluster a").unwrap();
-        assert!(
-            row.seconds == 12 && row.runs_alone && row.covers("ring/src/lib.rs") && !row.covers("Makefile")
-        );
+        assert_eq!([row.quick_seconds, row.full_seconds], [12, 40]);
+        assert!(row.runs_alone && row.covers("ring/src/lib.rs") && !row.covers("Makefile"));
         assert!(!table.row("sim").unwrap().runs_alone);
-        for bad in ["sim | 3 |", "sim | soon | |", "sim | 3 | lonely |"] {
+        for bad in ["sim | 3 | 9 |", "sim | soon | 9 | |", "sim | 3 | 9 | lonely |"] {
             assert!(JobTable::parse(bad).is_err(), "{bad}");
         }
     }

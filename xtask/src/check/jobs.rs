@@ -43,10 +43,10 @@ mod tests {
         let files = [("integration/tests/promises/a.rs", r#"read("api.md")"#), ("docs/api.md", "")];
         let sources = files.map(|(path, text)| (path.to_owned(), text.to_owned())).into();
         let count = |table| problems(&JobTable::parse(table).unwrap(), &sources, |_| false).len();
-        assert_eq!(count("cluster a | 1 | | docs/api.md"), 0);
+        assert_eq!(count("cluster a | 1 | 1 | | docs/api.md"), 0);
         assert_eq!(count(""), 1);
-        assert_eq!(count("cluster a | 1 | |"), 1);
-        assert_eq!(count("cluster a | 1 | | docs/ gone/"), 1);
-        assert_eq!(count("cluster a | 1 | | docs/\ncluster gone | 1 | |"), 1);
+        assert_eq!(count("cluster a | 1 | 1 | |"), 1);
+        assert_eq!(count("cluster a | 1 | 1 | | docs/ gone/"), 1);
+        assert_eq!(count("cluster a | 1 | 1 | | docs/\ncluster gone | 1 | 1 | |"), 1);
     }
 }

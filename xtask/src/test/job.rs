@@ -21,8 +21,6 @@ pub struct Job {
     prints_results: bool,
     /// Used instead of the seed of the run.
     seed: Option<u64>,
-    /// An estimate of how much longer the job takes than in the quick run.
-    pub extra_seconds: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,11 +64,11 @@ pub fn file_name(name: &str) -> String {
 
 impl Job {
     pub fn tests(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: true, seed: None, extra_seconds: 0 }
+        Job { name: name.into(), command, prints_results: true, seed: None }
     }
 
     pub fn step(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: false, seed: None, extra_seconds: 0 }
+        Job { name: name.into(), command, prints_results: false, seed: None }
     }
 
     pub fn name(&self) -> &str {

@@ -44,7 +44,7 @@ pub fn run(size: TestSize, scope: RunScope) -> anyhow::Result<()> {
             if stages.iter().all(TestStage::is_empty) {
                 let jobs =
                     plan::unit(&binaries, part)?.into_iter().chain(plan::cluster(&binaries, size, part)?);
-                stages = vec![plan::selected(jobs.collect(), &impact.table)?];
+                stages = vec![plan::selected(jobs.collect(), &impact.table, size)?];
                 // These jobs have only some of their tests, so their results must not be kept.
                 results = None;
             }

@@ -65,7 +65,7 @@ pub fn part(kind: &str, name: Option<&str>) -> anyhow::Result<()> {
         }
         (_, Some(_)) => bail!("\"{kind}\" is no kind of test; hint: cargo xtask help"),
     };
-    runner.run(plan::selected(jobs, &table)?);
+    runner.run(plan::selected(jobs, &table, Quick)?);
     runner.report()
 }
 

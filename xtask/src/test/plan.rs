@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 const FUZZ_SECONDS: &str = "30";
 pub const QUICK_SIM_SEEDS: u64 = 4;
 const FULL_SIM_SEEDS: u64 = 100;
-/// A rough time for a cluster test that the quick run omits. It only orders the jobs.
-const LONG_TEST_SECONDS: u64 = 60;
+/// PostgreSQL's own suites. Each has its own base port, so that two can run at once.
+const REGRESS_SUITES: [(&str, u16); 4] =
+    [("pipeline", 26_432), ("isolation", 26_442), ("regress", 26_452), ("import", 26_462)];
 /// Marks the cluster tests that only repeat what another test does.
 const SOAK_MARK: &str = "::soak_";
 
@@ -31,6 +32,11 @@ impl TestSize {
         if self == TestSize::Quick { quick } else { full }
     }
 
+    /// Returns 0 if the table has no time for the job.
+    pub fn expected_seconds(self, table: &JobTable, job: &str) -> u64 {
+        table.row(job).map_or(0, |row| self.pick(row.quick_seconds, row.full_seconds))
+    }
+
     pub fn make_target(self) -> &'static str {
         match self {
             TestSize::Quick => "test",
@@ -46,7 +52,8 @@ pub fn checks() -> TestStage {
 
 /// The stages of the quick run that follow the build.
 pub fn quick(binaries: &[TestBinary], table: &JobTable, seed: u64) -> anyhow::Result<Vec<TestStage>> {
-    let mut clusters = TestStage::new("cluster tests", cluster(binaries, TestSize::Quick, "")?, table);
+    let mut clusters =
+        TestStage::new("cluster tests", cluster(binaries, TestSize::Quick, "")?, table, TestSize::Quick);
     let mut units = unit(binaries, "")?;
     // Simulations have no deadlines, so they can use the CPU time that the clusters leave.
     clusters.background = units.extract_if(.., |job| job.name().contains("sim ")).collect();
@@ -56,59 +63,57 @@ pub fn quick(binaries: &[TestBinary], table: &JobTable, seed: u64) -> anyhow::Re
         lint::python(),
         lint::clippy("--workspace"),
     ]);
-    Ok(vec![TestStage::new("unit tests", units, table), clusters])
+    Ok(vec![TestStage::new("unit tests", units, table, TestSize::Quick), clusters])
 }
 
-/// The stages of `make test-all` or `make soak`. No build or simulation runs beside their cluster tests.
+/// The stages of `make test-all` or `make soak`.
 pub fn long(
     binaries: &[TestBinary],
     table: &JobTable,
     size: TestSize,
     seed: u64,
 ) -> anyhow::Result<Vec<TestStage>> {
-    let mut clusters = cluster(binaries, size, "")?;
+    let mut jobs = cluster(binaries, size, "")?;
     if size == TestSize::Soak {
-        return Ok(vec![TestStage::serial("repetitions", clusters)]);
+        return Ok(vec![TestStage::serial("repetitions", jobs)]);
     }
-    // Containers are outside the lanes' CPU groups, the fleet has eight nodes, and the suites share one fixed port.
-    let is_large = |job: &mut Job| ["cluster containers", "cluster fleet"].contains(&job.name());
-    let mut large: Vec<Job> = clusters.extract_if(.., is_large).collect();
-    let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
-    large.extend(["pipeline", "isolation", "regress", "import"].map(suite));
-    large.push(Job::step("kernel", script("kernel-test", &[])));
-    Ok(vec![
-        checks(),
-        TestStage::new("unit tests", unit(binaries, "")?, table),
-        TestStage::new("builds, lints and simulations", computations(seed), table),
-        TestStage::new("cluster tests", clusters, table),
-        TestStage::serial("tests that need the whole machine", large),
-    ])
+    jobs.extend(REGRESS_SUITES.map(regress));
+    jobs.push(Job::step("kernel", script("kernel-test", &[])));
+    let mut stage = TestStage::new("cluster tests", jobs, table, size);
+    stage.background = vec![
+        model(&["--bound", "small"]),
+        sim(seed, FULL_SIM_SEEDS),
+        lint::clippy("--workspace"),
+        lint::python(),
+        fuzz(None),
+    ];
+    stage.background.extend(lint::slow());
+    let mut units = builds();
+    units.extend(unit(binaries, "")?);
+    Ok(vec![checks(), TestStage::new("unit tests and builds", units, table, size), stage])
 }
 
-/// The jobs of the full run that keep a CPU busy and have no deadlines.
-fn computations(seed: u64) -> Vec<Job> {
-    // Some cluster tests need these programs, and would otherwise wait for their builds.
+fn regress((suite, base_port): (&str, u16)) -> Job {
+    let mut command = script("regress", &[suite]);
+    command.env("BASE_PORT", base_port.to_string());
+    Job::step(format!("regress {suite}"), command)
+}
+
+/// Some cluster tests need these programs, and would otherwise wait for their builds.
+fn builds() -> Vec<Job> {
     let mut drivers =
         cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
     drivers.arg(target().join("drivers"));
-    let sim = ["sim", "ARGS=", &format!("FROM={seed}"), &format!("SEEDS={FULL_SIM_SEEDS}")];
-    let mut jobs = vec![
-        Job::tests("model", command("make", &["model", "ARGS=", "BOUND=small"])),
-        Job::tests("sim", command("make", &sim)),
-        Job::step("build for drivers", drivers),
+    vec![
         Job::step("build for fleet and upgrade", script("previous-release", &[])),
-        fuzz(None),
-        lint::clippy("--workspace"),
-        lint::python(),
-    ];
-    jobs.extend(lint::slow());
-    jobs
+        Job::step("build for drivers", drivers),
+    ]
 }
 
 /// The stage for jobs that were chosen by name.
-pub fn selected(jobs: Vec<Job>, table: &JobTable) -> anyhow::Result<TestStage> {
+pub fn selected(jobs: Vec<Job>, table: &JobTable, size: TestSize) -> anyhow::Result<TestStage> {
     ensure!(!jobs.is_empty(), "no test has that name; hint: cargo test --workspace -- --list");
-    Ok(TestStage::new("selected tests", jobs, table))
+    Ok(TestStage::new("selected tests", jobs, table, size))
 }
 
 pub fn unit(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
@@ -134,10 +139,7 @@ pub fn cluster(binaries: &[TestBinary], size: TestSize, filter: &str) -> anyhow:
         let mut command =
             binary.command(&["--test-threads", "1", "--nocapture", "--include-ignored", "--exact"]);
         command.args(&tests);
-        let mut job = Job::tests(format!("{kind} {module}"), command);
-        job.extra_seconds =
-            LONG_TEST_SECONDS * tests.iter().filter(|test| long.contains(test)).count() as u64;
-        job
+        Job::tests(format!("{kind} {module}"), command)
     };
     Ok(modules(binary.list(&[filter])?, &long, size, filter)?.into_iter().map(job).collect())
 }

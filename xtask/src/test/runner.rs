@@ -116,8 +116,8 @@ impl<'a> TestRunner<'a> {
         for result in results.iter().take(10) {
             println!("{:>6} s {:>4} s busy  {}", result.seconds, result.processor_seconds, result.name);
         }
-        for result in results.iter().filter(|_| self.size == TestSize::Quick) {
-            let expected = self.table.row(&result.name).map_or(0, |row| row.seconds);
+        for result in &results {
+            let expected = self.size.expected_seconds(self.table, &result.name);
             if expected > 0 && is_overrun(result.seconds, expected) {
                 println!(
                     "{} took {} s; {} expects {expected} s",
@@ -154,7 +154,7 @@ mod tests {
         let runner = TestRunner::new(size, 7, &table, None);
         for script in scripts {
             let job = Job::step(format!("test of the runner {test}"), command("sh", &["-c", script]));
-            runner.run(TestStage::new("stage", vec![job], &table));
+            runner.run(TestStage::new("stage", vec![job], &table, size));
         }
         runner.results.into_inner().iter().map(|result| result.counts.failed).collect()
     }

@@ -1,6 +1,7 @@
 //! A stage of a test run: its jobs, their order, and which of them may run side by side.
 
 use super::job::Job;
+use super::plan::TestSize;
 use crate::job_table::JobTable;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,10 +19,8 @@ pub struct TestStage {
 
 impl TestStage {
     /// Starts the longest jobs first, so that the lanes end together.
-    pub fn new(name: &'static str, mut jobs: Vec<Job>, table: &JobTable) -> TestStage {
-        jobs.sort_by_key(|job| {
-            Reverse(table.row(job.name()).map_or(0, |row| row.seconds) + job.extra_seconds)
-        });
+    pub fn new(name: &'static str, mut jobs: Vec<Job>, table: &JobTable, size: TestSize) -> TestStage {
+        jobs.sort_by_key(|job| Reverse(size.expected_seconds(table, job.name())));
         let (alone, parallel) =
             jobs.into_iter().partition(|job| table.row(job.name()).is_some_and(|row| row.runs_alone));
         TestStage { name, parallel, alone, background: Vec::new() }
@@ -63,9 +62,10 @@ mod tests {
 
     #[test]
     fn a_failed_job_goes_first_then_the_longest_and_last_those_that_run_alone() {
-        let table = JobTable::parse("short | 2 | |\nlong | 9 | |\ntimed | 50 | alone |").unwrap();
+        let table =
+            JobTable::parse("short | 2 | 90 | |\nlong | 9 | 9 | |\ntimed | 50 | 50 | alone |").unwrap();
         let jobs = ["timed", "short", "failed", "long"].map(|name| Job::step(name, command("true", &[])));
-        let mut stage = TestStage::new("stage", jobs.into(), &table);
+        let mut stage = TestStage::new("stage", jobs.into(), &table, TestSize::Quick);
         stage.move_to_front(&["failed".to_owned()].into());
         assert_eq!(stage.parallel.iter().map(Job::name).collect::<Vec<_>>(), ["failed", "long", "short"]);
         assert_eq!(stage.alone.iter().map(Job::name).collect::<Vec<_>>(), ["timed"]);
