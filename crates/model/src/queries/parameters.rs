@@ -102,7 +102,8 @@ impl PartitionMap {
                 (name.to_owned(), ParameterValue { text: text.to_owned(), source: owner, is_derived: false })
             };
             all.extend(self.is_logical(database).then(|| fixed(crate::slots::WAL_LEVEL, "logical")));
-            all.extend(self.is_importing(database.id).then(|| fixed(crate::slots::RETRY_INTERVAL, "1s")));
+            let retry_interval = || fixed(crate::slots::RETRY_INTERVAL, crate::slots::IMPORT_RETRY_INTERVAL);
+            all.extend(self.is_importing(database.id).then(retry_interval));
         }
         all
     }

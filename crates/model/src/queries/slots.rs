@@ -7,6 +7,8 @@ use crate::{Database, PartitionMap, ReplicaId, SettingOwner};
 pub const WAL_LEVEL: &str = "wal_level";
 /// It also paces the restarts of a subscription's worker, which must not flood an import's source.
 pub const RETRY_INTERVAL: &str = "wal_retrieve_retry_interval";
+/// The value of [`RETRY_INTERVAL`] until an import's cutover.
+pub const IMPORT_RETRY_INTERVAL: &str = "1s";
 /// Naming a plugin loads a library, so only these pass.
 pub const PLUGINS: [&str; 3] = ["pgoutput", "test_decoding", "wal2json"];
 /// Of one database. The rest of `max_replication_slots` is the daemon's.

@@ -8,14 +8,12 @@ use crate::cli::migrate::findings::ImportFindings;
 use crate::cli::migrate::programs::LongStep;
 use crate::cli::output::say;
 use anyhow::{Context, ensure};
-use quorate_model::slots::{RETRY_INTERVAL, WAL_LEVEL};
+use quorate_model::slots::{IMPORT_RETRY_INTERVAL, RETRY_INTERVAL, WAL_LEVEL};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// This covers each replica's restart, with its checkpoint, and a switchover.
 pub const RESTARTS_LIMIT: Duration = Duration::from_secs(3_600);
-/// The replicas take a moment to report that a changed parameter needs their restart.
-const SETTLED_POLLS: u32 = 3;
 
 impl ImportSource<'_> {
     async fn is_set_logical(&self, database: &str) -> anyhow::Result<bool> {
@@ -108,10 +106,18 @@ impl ImportSource<'_> {
 
     /// Returns what may still switch the database over.
     async fn pending_change(&self, database: &str) -> anyhow::Result<Option<String>> {
-        for row in self.server.own_rows("SHOW PARAMETERS").await? {
-            if row.text("database") == database && row.text("state") == "pending" {
-                return Ok(Some(format!("{} {}", row.text("parameter"), row.text("detail"))));
-            }
+        // A parameter that the cutover removes is listed only once a replica has reloaded, so the primary is asked first.
+        let query =
+            format!("SELECT to_jsonb(current_setting('{RETRY_INTERVAL}') = '{IMPORT_RETRY_INTERVAL}')");
+        let has_import_parameters: bool = self.programs.row(&self.login.to(database), &query).await?;
+        let mut rows = self.server.own_rows("SHOW PARAMETERS").await?;
+        rows.retain(|row| row.text("database") == database);
+        if let Some(row) = rows.iter().find(|row| row.text("state") == "pending") {
+            return Ok(Some(format!("{} {}", row.text("parameter"), row.text("detail"))));
+        }
+        let is_importing = rows.iter().any(|row| row.text("parameter") == RETRY_INTERVAL);
+        if has_import_parameters && !is_importing {
+            return Ok(Some("the primary has not reloaded its parameters".to_owned()));
         }
         let name = format!("{}.{database}", self.server.name);
         for row in self.server.ask("SHOW OPERATIONS").await? {
@@ -135,20 +141,14 @@ impl ImportSource<'_> {
         let mut step =
             LongStep::begin(format!("{database}: waiting until its replicas have their parameters"));
         let began = Instant::now();
-        let mut settled_polls = 0;
-        while settled_polls < SETTLED_POLLS {
-            tokio::time::sleep(POLL).await;
-            let Some(pending) = self.pending_change(database).await? else {
-                settled_polls += 1;
-                continue;
-            };
+        while let Some(pending) = self.pending_change(database).await? {
             ensure!(
                 began.elapsed() < RESTARTS_LIMIT,
                 "{database} has not switched over, so any unlogged tables stay logged: {pending}; hint: see SHOW PARAMETERS, and repeat the command"
             );
-            settled_polls = 0;
             step.show(1, &format!(", {pending}"));
             self.make_logged(database, true).await?;
+            tokio::time::sleep(POLL).await;
         }
         if self.has_logged(database).await? { self.make_unlogged(database).await } else { Ok(()) }
     }
