@@ -52,11 +52,14 @@ impl Executor {
             let audit = self.audit.as_ref().filter(|_| is_audited || is_denied);
             let entry =
                 audit.map(|log| log.begin(caller, &parsed.text, is_denied || needed == OperatorRole::Viewer));
-            let (context, user, file_user) = (self.context.clone(), name.clone(), self.file_user.clone());
+            let context = self.context.clone();
+            let user = name.clone();
+            let file_user = self.file_user.clone();
             let session = StatementContext { context, user, role, file_user, notices };
             let run = async {
                 if is_denied {
-                    let (needed, role) = (needed.name(), role.name());
+                    let needed = needed.name();
+                    let role = role.name();
                     let message =
                         format!("permission denied: this takes the role {needed}, and \"{name}\" has {role}");
                     let hint = match caller.token {

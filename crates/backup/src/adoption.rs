@@ -43,7 +43,8 @@ impl Backups {
                     .max();
                 let since = at_ms(unix_ms().saturating_sub(SILENCE_MS.saturating_add(rpo_ms(archive))));
                 if let Some(written) = written.filter(|written| !is_forced && *written > since) {
-                    let (folder, written) = (&archive.source.place.folder, shown(written));
+                    let folder = &archive.source.place.folder;
+                    let written = shown(written);
                     return Err(SqlError::wrong_state(format!(
                         "{folder} was written at {written}, so its cluster may be running"
                     ))

@@ -17,14 +17,16 @@ impl Backups {
     pub fn rekey<'a>(&'a self, cluster_keys: &'a [[u8; 32]]) -> BoxFuture<'a, Result<Vec<String>, String>> {
         Box::pin(async move {
             self.0.parts.map.read_barrier().await.map_err(|error| error.to_string())?;
-            let (map, cluster_keys) = (self.0.map(), cluster_keys.to_vec());
+            let map = self.0.map();
+            let cluster_keys = cluster_keys.to_vec();
             let rewrap = move || -> ArchiveResult<_> {
                 let all = Keyring::derived_from_all(cluster_keys.iter().rev())?;
                 let current = Keyring::derived_from_all(cluster_keys.iter().take(1))?;
                 let is_kept = |id| map.databases.contains_key(id) || map.tenants.dropped.contains_key(id);
                 let archives = map.backups.all().map(|record| (&record.place, is_kept(&record.id.database)));
                 let restores = map.backups.restores.values().map(|restore| (&restore.source, false));
-                let (mut pairs, mut closed) = (BTreeMap::new(), Vec::new());
+                let mut pairs = BTreeMap::new();
+                let mut closed = Vec::new();
                 for (place, may_grow) in archives.chain(restores) {
                     let is_old = |keys: &&WrappedKeys| {
                         !pairs.contains_key(*keys) && current.open(&place.folder, &keys.0).is_err()

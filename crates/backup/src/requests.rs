@@ -183,7 +183,8 @@ impl Backups {
         nodes: Vec<NodeId>,
     ) -> BoxFuture<'a, Result<(ProbeFailures, bool), String>> {
         Box::pin(async move {
-            let (node, owned) = (self.0.clone(), address.to_owned());
+            let node = self.0.clone();
+            let owned = address.to_owned();
             let ask_all = async move |probe| {
                 let request = &BackupRequest::Probe { address: owned, probe };
                 let asked = nodes.iter().map(|to| node.ask::<()>(*to, request, 2 * (PROBE_LIMIT + QUICK)));

@@ -192,7 +192,8 @@ impl Backups {
         target: &'a RestoreTarget,
     ) -> BoxFuture<'a, Result<FoundRestore, SourceError>> {
         Box::pin(async move {
-            let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
+            let mut refusal = PlanRefusal::NoBase;
+            let is_latest = *target == RestoreTarget::Latest;
             // A named point that lies before an archive's first base backup, with its refusal. An earlier archive may have it too.
             let mut meant = None;
             for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {

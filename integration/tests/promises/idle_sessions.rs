@@ -92,7 +92,7 @@ impl SessionSet {
             Ok(if count.as_deref() == Some("1") { Ok(()) } else { Err(count) })
         })
         .await?;
-        // That query may still be running. The session's next statement waits until the proxy has its result.
+        // The state query may still be running. The session's next statement waits until the proxy has its result.
         set.prepared.value("SELECT 1").await?;
         Ok(set)
     }

@@ -162,7 +162,8 @@ impl Branch {
                     Err(error) => return Err(error),
                 };
             }
-            let (segments, timelines) = (self.facts.segments, timelines.unwrap_or(Timelines::FIRST));
+            let segments = self.facts.segments;
+            let timelines = timelines.unwrap_or(Timelines::FIRST);
             Ok(blocking(move || Catalogue::new(segments, timelines, objects)).await)
         })
     }

@@ -44,7 +44,8 @@ impl Restore {
         Box::pin(async move {
             let catalogue = Arc::new(catalogue);
             let end = stop::find(&branch, &catalogue, &plan).await?;
-            let (timelines, replayed) = (catalogue.timelines.until(end), watch::Sender::default());
+            let timelines = catalogue.timelines.until(end);
+            let replayed = watch::Sender::default();
             Ok(Restore { timelines, branch, catalogue, plan, end, replayed })
         })
     }
@@ -82,7 +83,8 @@ impl Restore {
     ) -> BoxFuture<'a, ArchiveResult<BaseId>> {
         Box::pin(async move {
             files::check_empty(data).await?;
-            let (mut base, mut older) = (self.plan.base, self.plan.older_bases.iter());
+            let mut base = self.plan.base;
+            let mut older = self.plan.older_bases.iter();
             loop {
                 let attempt = async {
                     let manifest = self.whole_manifest(base).await?;

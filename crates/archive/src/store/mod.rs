@@ -168,7 +168,8 @@ impl ArchiveStore {
             if self.reader.is_some() {
                 return Err(ArchiveError::Address("another region's archive can only be read".to_owned()));
             }
-            let (address, environment) = (self.address.clone(), self.environment.clone());
+            let address = self.address.clone();
+            let environment = self.environment.clone();
             if self.is_marked {
                 self.check_mounted(DATABASES).await?;
             } else if let Some(root) = self.lacking("").await? {
