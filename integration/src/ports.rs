@@ -12,6 +12,8 @@ use std::sync::LazyLock;
 /// them, and the gaps have the fixed ports of `scripts/kernel-test`, `scripts/regress` and `released/open.py`.
 const RANGES: [u16; 8] = [10_000, 12_000, 14_000, 16_000, 20_000, 22_000, 28_000, 30_000];
 const RANGE_LENGTH: u16 = 2_000;
+/// The thousands that neither a range nor a script uses, for the published ports of containers.
+pub const CONTAINER_PREFIXES: [u16; 3] = [18, 25, 27];
 const TRIES: u32 = 200;
 const REMEMBERED: usize = 256;
 

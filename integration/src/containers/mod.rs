@@ -211,9 +211,8 @@ fn rig_directory(project: &str) -> PathBuf {
     Path::new(scratch::ON_DISK).join(project)
 }
 
-/// Below the ports that the kernel takes for outgoing connections.
 fn free_prefix() -> anyhow::Result<u16> {
-    let mut prefixes: Vec<u16> = (10..32).collect();
+    let mut prefixes = ports::CONTAINER_PREFIXES;
     prefixes.shuffle(&mut rand::rng());
     let is_free = |prefix: &u16| {
         let firsts = [CLIENT_PORT, ADMIN_PORT, HTTP_PORT].map(|first| prefix * 1000 + first);

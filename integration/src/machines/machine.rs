@@ -96,10 +96,10 @@ impl TestMachine {
     /// survives, flushed or not.
     pub async fn cut_power(&self) -> anyhow::Result<()> {
         ensure!(self.is_on(), "{} is off", self.name);
-        self.ensure_no_panic().await?;
         let mut unplug = Command::new("nsenter");
         unplug.arg(format!("--net=/proc/{}/ns/net", self.switch)).arg(binaries::system("ip")?);
         on_host(unplug.args(["link", "delete", &format!("to-{}", self.name)])).await?;
+        self.ensure_no_panic().await?;
         self.kill()
     }
 

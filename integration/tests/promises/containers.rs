@@ -143,6 +143,8 @@ async fn a_sixth_comes_and_goes(cluster: &ComposeCluster) -> anyhow::Result<()> 
     })
     .await?;
     for line in REMOVE_NODE {
+        // One of these commands deletes the container with its log.
+        cluster.ensure_no_panics().await?;
         cluster.as_in_manual(line, SPARE).await?;
     }
     cluster.wait_whole(&NODES).await.map(drop)

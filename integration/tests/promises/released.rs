@@ -5,7 +5,7 @@ use quorate_integration::{binaries, driver, size};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Each format version starts, checks and stops four nodes with nine instances.
+/// The limit for one format, whose test starts, checks and stops four nodes with nine instances.
 const LIMIT: Duration = Duration::from_secs(360);
 /// The archives hold data of this major, which no other can open.
 const MADE_BY: &str = "(PostgreSQL) 15.";
@@ -20,16 +20,15 @@ async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
     }
     // What a killed run has left must not fail the next one.
     std::fs::create_dir_all("/tmp/released/quorate-1")?;
-    let mut command = Command::new(binaries::python()?);
-    command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?);
-    if !size::is_full() {
-        let archives =
-            (1..).map(|format| binaries::sources().join(format!("released/format-{format}.tar.xz")));
-        let newest = archives.take_while(|archive| archive.exists()).last();
-        command.args(newest);
+    let archives = (1..).map(|format| binaries::sources().join(format!("released/format-{format}.tar.xz")));
+    let archives: Vec<_> = archives.take_while(|archive| archive.exists()).collect();
+    ensure!(!archives.is_empty(), "integration/released has no archive");
+    for archive in size::select(&archives, &archives[archives.len() - 1..]) {
+        let mut command = Command::new(binaries::python()?);
+        command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?).arg(archive);
+        let output = driver::run(command, "", LIMIT).await?;
+        eprint!("{}{}", output.out, output.err);
+        ensure!(output.success, "stored data does not open as it was");
     }
-    let output = driver::run(command, "", LIMIT).await?;
-    eprint!("{}{}", output.out, output.err);
-    ensure!(output.success, "stored data does not open as it was");
     Ok(())
 }

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// A job that prints nothing for so long hangs, and is killed so that the others still report.
 const SILENCE_LIMIT: Duration = Duration::from_secs(45 * 60);
+/// A job at idle priority may get no CPU time until the others have ended.
+const IDLE_SILENCE_LIMIT: Duration = Duration::from_secs(3 * 3_600);
 /// Lines that are shown as soon as a job has failed.
 const FIRST_LOOK: usize = 15;
 const POLL: Duration = Duration::from_millis(50);
@@ -21,6 +23,7 @@ pub struct Job {
     prints_results: bool,
     /// Used instead of the seed of the run.
     seed: Option<u64>,
+    silence_limit: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,11 +67,11 @@ pub fn file_name(name: &str) -> String {
 
 impl Job {
     pub fn tests(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: true, seed: None }
+        Job { name: name.into(), command, prints_results: true, seed: None, silence_limit: SILENCE_LIMIT }
     }
 
     pub fn step(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: false, seed: None }
+        Job { name: name.into(), command, prints_results: false, seed: None, silence_limit: SILENCE_LIMIT }
     }
 
     pub fn name(&self) -> &str {
@@ -87,7 +90,8 @@ impl Job {
         if let Some(directory) = self.command.get_current_dir() {
             command.current_dir(directory);
         }
-        Job { command, ..self }
+        let silence_limit = if flags.contains(&"--idle") { IDLE_SILENCE_LIMIT } else { SILENCE_LIMIT };
+        Job { command, silence_limit, ..self }
     }
 
     pub fn run(mut self, size: &str, seed: u64) -> JobResult {
@@ -117,7 +121,7 @@ impl Job {
         let mut child =
             self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?).spawn()?;
         let (mut printed, mut printed_at) = (0, Instant::now());
-        while printed_at.elapsed() < SILENCE_LIMIT {
+        while printed_at.elapsed() < self.silence_limit {
             let length = log.metadata()?.len();
             if length != printed {
                 (printed, printed_at) = (length, Instant::now());
@@ -131,7 +135,7 @@ impl Job {
         }
         child.kill()?;
         child.wait()?;
-        anyhow::bail!("killed after {SILENCE_LIMIT:?} without output")
+        anyhow::bail!("killed after {:?} without output", self.silence_limit)
     }
 }
 

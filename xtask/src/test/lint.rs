@@ -47,7 +47,8 @@ pub fn slow() -> Vec<Job> {
             cargo(&format!("clippy --locked --manifest-path {directory}/Cargo.toml -- -D warnings"));
         // Nothing is linked, so libFuzzer's C++ need not be compiled.
         lint.env("CUSTOM_LIBFUZZER_PATH", "/dev/null/libfuzzer.a");
-        lint.env("CARGO_TARGET_DIR", target().join("drivers"));
+        // In the drivers' own directory, Cargo's lock would hold up their cluster test.
+        lint.env("CARGO_TARGET_DIR", target().join("lint"));
         Job::step(format!("lint clippy of {name}"), lint)
     }));
     jobs

@@ -85,10 +85,10 @@ pub fn long(
         sim(seed, FULL_SIM_SEEDS),
         lint::clippy("--workspace"),
         lint::python(),
-        fuzz(None),
     ];
     stage.background.extend(lint::slow());
     let mut units = builds();
+    units.push(fuzz(None));
     units.extend(unit(binaries, "")?);
     Ok(vec![checks(), TestStage::new("unit tests and builds", units, table, size), stage])
 }
