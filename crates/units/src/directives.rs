@@ -13,6 +13,8 @@ const LIQUIBASE_CONDITIONS: [&str; 8] =
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Directive {
     Up,
+    /// Plain words such as `-- Up`. They do not end a section that a tool's own marker has begun.
+    UpHeading,
     Down,
     /// Plain words such as `-- Down`, which some tools take for a marker, but which may also be a remark.
     DownHeading,
@@ -46,10 +48,11 @@ fn directive(comment: &str, is_liquibase: bool) -> Option<Directive> {
         ["migrate", "down", ..] if text.starts_with("migrate:") => Some(Directive::Down),
         ["create", "above", "drop", "below"] => Some(Directive::Down),
         ["undo" | "down" | "downs"] if text.starts_with(['@', '!', '+']) => Some(Directive::Down),
+        ["up" | "ups"] if text.starts_with(['@', '!', '+']) => Some(Directive::Up),
         ["up" | "ups" | "upgrade"] | ["up", "migration", ..] | ["goose" | "migrate" | "migration", "up"] => {
-            Some(Directive::Up)
+            Some(Directive::UpHeading)
         }
-        ["up" | "upgrade", ..] if is_title => Some(Directive::Up),
+        ["up" | "upgrade", ..] if is_title => Some(Directive::UpHeading),
         ["down" | "downgrade" | "undo" | "rollback" | "revert", ..] if is_title => {
             Some(Directive::DownHeading)
         }
@@ -92,7 +95,7 @@ fn find_marker_pairs(comments: &[ScriptComment<'_>], directives: &mut [Option<Di
         let mut counterpart = words.clone();
         counterpart[at] = "up".to_owned();
         if let Some(&up) = positions.get(&counterpart) {
-            directives[up].get_or_insert(Directive::Up);
+            directives[up].get_or_insert(Directive::UpHeading);
             directives[*down].get_or_insert(Directive::DownHeading);
         }
     }
@@ -104,12 +107,16 @@ fn has_no_effect(statement: &ScriptStatement) -> bool {
     selects_constant && !statement.text(&BTreeMap::new()).contains('(')
 }
 
+fn removes_data(statement: &ScriptStatement) -> bool {
+    statement.words.iter().any(|word| ["drop", "truncate", "delete"].contains(&word.as_str()))
+}
+
 pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatement]) -> Result<(), LineFault> {
     let is_liquibase =
         comments.iter().any(|comment| comment.text.to_lowercase().contains("liquibase formatted"));
     let mut directives = Vec::from_iter(comments.iter().map(|comment| directive(comment.text, is_liquibase)));
     find_marker_pairs(comments, &mut directives);
-    let has_up = directives.contains(&Some(Directive::Up));
+    let has_up = directives.iter().any(|found| matches!(found, Some(Directive::Up | Directive::UpHeading)));
     for (index, comment) in comments.iter().enumerate() {
         let refuse = |why: &str| {
             let first_line = comment.text.lines().next().unwrap_or_default();
@@ -118,7 +125,7 @@ pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatemen
         let (before, after) =
             statements.split_at(statements.partition_point(|statement| statement.last_line < comment.line));
         match directives[index] {
-            None | Some(Directive::Up) => continue,
+            None | Some(Directive::Up | Directive::UpHeading) => continue,
             Some(Directive::Unsupported) => {
                 return refuse(
                     "is a directive of another migration tool, which Quorate does not follow; \
@@ -132,14 +139,20 @@ pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatemen
                     .iter()
                     .take_while(|later| later.line < next.line)
                     .any(|later| later.text.ends_with(';'));
-                let is_remark = !has_up && (before.is_empty() || introduces_commented_sql);
+                let is_remark =
+                    !has_up && (before.is_empty() || (introduces_commented_sql && !removes_data(next)));
                 if is_within_statement || is_remark {
                     continue;
                 }
             }
             Some(Directive::Down) => {}
         }
-        let next_up = (index..comments.len()).find(|later| directives[*later] == Some(Directive::Up));
+        // A heading ends only a Down section that comes first. After an Up section it is a remark.
+        let ends_at_heading = directives[index] == Some(Directive::DownHeading) && before.is_empty();
+        let next_up = (index..comments.len()).find(|later| match directives[*later] {
+            Some(Directive::UpHeading) => ends_at_heading,
+            other => other == Some(Directive::Up),
+        });
         let end = next_up.map_or(usize::MAX, |later| comments[later].line);
         if !after.iter().take_while(|statement| statement.line <= end).all(has_no_effect) {
             return refuse(

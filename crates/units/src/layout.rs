@@ -169,7 +169,8 @@ pub(crate) fn select<'a>(names: &[&'a str]) -> Result<Vec<&'a str>, LayoutFault<
             return refuse(
                 name,
                 "this file is named as one that undoes a migration, but Quorate would run it; \
-                 hint: rename it to end in .down.sql, or move it out of the folder",
+                 hint: rename it to end in .down.sql, or move it out of the folder; \
+                 if it is a forward migration, take the word such as \"down\" or \"reverse\" out of its name",
             );
         }
         if has_part(name, &OTHER_DIALECTS) {

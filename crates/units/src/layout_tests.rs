@@ -152,3 +152,15 @@ proptest! {
         prop_assert_eq!(first, select(&names));
     }
 }
+
+#[test]
+fn a_remark_does_not_hide_a_down_section() {
+    for down in [
+        "-- +goose Down\n-- up migration created this table",
+        "-- migrate:down\n-- Up: added t",
+        "-- Down\n-- Up: added t",
+        "-- Down\n-- DROP INDEX i;",
+    ] {
+        assert_eq!(refused_line(&format!("CREATE TABLE t ();\n{down}\nDROP TABLE t;")), Some(2), "{down}");
+    }
+}

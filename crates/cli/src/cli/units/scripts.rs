@@ -72,7 +72,8 @@ fn lacking<'f>(
             }
             None => {
                 return Err(format!(
-                    "{name} has run, and the unit no longer has it; hint: put the file back. If it should never have run, \
+                    "{name} has run, and the unit no longer has it; hint: put the file back. If it was renamed, \
+                     UPDATE {TABLE} SET name = 'NEW NAME' {row}. If it should never have run, \
                      repair what it did and DELETE FROM {TABLE} {row}"
                 ));
             }
