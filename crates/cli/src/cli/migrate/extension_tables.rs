@@ -120,7 +120,8 @@ fn difference(source: &ExtensionTableContents, copy: Option<&ExtensionTableConte
     let Some(copy) = copy else { return Some("missing".to_owned()) };
     // A script may write other values each time, such as the date, and another version of it other rows.
     let is_untouched = source.has_only_script_rows && !source.is_dumped;
-    if is_untouched && source.version != copy.version {
+    // Fewer rows may be a loss, because a user's rows from the transaction of CREATE EXTENSION look like a script's.
+    if is_untouched && source.version != copy.version && copy.rows >= source.rows {
         None
     } else if source.rows != copy.rows {
         Some(format!("{} rows, not {}", copy.rows, source.rows))
@@ -169,6 +170,7 @@ mod tests {
             (&untouched, None, Some("missing")),
             (&untouched, Some(installed("1", 3, "8")), None),
             (&untouched, Some(installed("2", 4, "8")), None),
+            (&untouched, Some(installed("2", 0, "0")), Some("0 rows, not 3")),
             (&untouched, Some(installed("1", 4, "8")), Some("4 rows, not 3")),
             (&written, Some(installed("1", 3, "7")), None),
             (&written, Some(installed("2", 3, "8")), Some("other values")),

@@ -123,7 +123,7 @@ impl OnlineImport<'_> {
             step.show(1, ", see SHOW PARAMETERS");
             // The application may create further unlogged tables before the switchover.
             if !origin.runs_logical(name).await? {
-                origin.make_logged(name, true).await?;
+                origin.make_new_tables_logged(name).await?;
             }
             tokio::time::sleep(POLL).await;
         }

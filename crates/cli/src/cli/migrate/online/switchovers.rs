@@ -60,7 +60,7 @@ impl ImportSource<'_> {
     pub(super) async fn set_logical(&self, database: &str, is_logical: bool) -> anyhow::Result<()> {
         let change = async {
             if self.needs_switchover(database, is_logical).await? {
-                self.make_logged(database, false).await?;
+                self.make_logged(database).await?;
             }
             let action = if is_logical { "SET logical = 'on'" } else { "RESET logical" };
             self.server.ask(&format!("ALTER DATABASE {} {action}", self.server.qualified(database))).await
@@ -99,7 +99,7 @@ impl ImportSource<'_> {
             values
         };
         if parameters(original) != parameters(copy) || self.pending_change(copy).await?.is_some() {
-            self.make_logged(copy, false).await?;
+            self.make_logged(copy).await?;
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl ImportSource<'_> {
                 "{database} has not switched over, so any unlogged tables stay logged: {pending}; hint: see SHOW PARAMETERS, and repeat the command"
             );
             step.show(1, &format!(", {pending}"));
-            self.make_logged(database, true).await?;
+            self.make_new_tables_logged(database).await?;
             tokio::time::sleep(POLL).await;
         }
         if self.has_logged(database).await? { self.make_unlogged(database).await } else { Ok(()) }

@@ -27,7 +27,7 @@ struct UnloggedRelation {
     is_of_superuser: bool,
     is_unlogged: bool,
     was_unlogged: bool,
-    /// A table has none.
+    /// The CACHE of a sequence, or None for a table.
     sequence_cache: Option<u64>,
     /// The other tables that its foreign keys refer to.
     references: Vec<u32>,
@@ -132,10 +132,15 @@ impl ImportSource<'_> {
         self.programs.row(&self.login.to(database), &query).await
     }
 
-    /// With `only_if_new`, nothing is done unless a relation is unlogged now.
-    pub(super) async fn make_logged(&self, database: &str, only_if_new: bool) -> anyhow::Result<()> {
+    /// Like [`Self::make_logged`], but does nothing unless a relation is unlogged now.
+    pub(super) async fn make_new_tables_logged(&self, database: &str) -> anyhow::Result<()> {
+        let has_new = self.unlogged_relations(database).await?.iter().any(|relation| relation.is_unlogged);
+        if has_new { self.make_logged(database).await } else { Ok(()) }
+    }
+
+    pub(super) async fn make_logged(&self, database: &str) -> anyhow::Result<()> {
         let relations = self.unlogged_relations(database).await?;
-        if !relations.iter().any(|relation| relation.is_unlogged || !only_if_new) {
+        if relations.is_empty() {
             return Ok(());
         }
         let changes =
