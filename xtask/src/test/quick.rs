@@ -49,6 +49,8 @@ pub fn all() -> anyhow::Result<()> {
 pub fn changed(base: Option<&str>) -> anyhow::Result<()> {
     let no_clone = "changes can be found only in a Git clone; hint: make test";
     let tree = SourceTree::current().context(no_clone)?;
+    // Changes before a named commit may be untested, so such a run must not become the next one's base.
+    let is_recorded = base.is_none();
     let (base, since) = match base {
         Some(base) => (SourceTree::of_commit(base).with_context(|| format!("{base} is not a commit"))?, base),
         None => default_base().context(no_clone)?,
@@ -65,7 +67,7 @@ pub fn changed(base: Option<&str>) -> anyhow::Result<()> {
         return all();
     }
     run_selection(&selection, &impact)?;
-    record_success(&tree, pages.is_some())
+    if is_recorded { record_success(&tree, pages.is_some()) } else { Ok(()) }
 }
 
 fn run_selection(selection: &CheckSelection, impact: &ChangeImpact) -> anyhow::Result<()> {
