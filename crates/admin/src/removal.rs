@@ -2,7 +2,6 @@
 
 use super::context::AdminContext;
 use quorate_fleet::Layout;
-use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::removal::last_safe_copy;
@@ -84,19 +83,9 @@ pub async fn check_replacement(
     check_dropped(map, node, &answering)
 }
 
-/// A dropped database is purged with any of its nodes. This refuses that while an undrop could still save commits that
-/// the backups lack.
+/// Refuses to purge a [dropped database at risk](PartitionMap::dropped_at_risk) with this node.
 fn check_dropped(map: &PartitionMap, node: NodeId, answering: &BTreeSet<NodeId>) -> Result<(), SqlError> {
-    let can_undrop = |database: &Database| {
-        let members = database.members();
-        let nodes = members.iter().filter_map(|member| database.node_of(*member));
-        2 * nodes.filter(|node| answering.contains(node)).count() > members.len()
-    };
-    let mut purged =
-        map.tenants.dropped.values().filter(|kept| kept.has_copy_on(node)).map(|kept| &kept.record);
-    let at_risk = purged
-        .find(|database| map.unstored_end(database.id) == Some(UnstoredEnd::Whole) && can_undrop(database));
-    let Some(database) = at_risk else { return Ok(()) };
+    let Some(database) = map.dropped_at_risk(node, |other| answering.contains(&other)) else { return Ok(()) };
     let name = map.full_name(database);
     let message = format!(
         "the dropped database {name} would be purged with {}, and its backups may lack its last commits",
@@ -125,7 +114,15 @@ fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Re
 
 /// What the removal of a leaving node is doing or waiting for.
 pub fn progress(layout: &Layout<'_>, node: NodeId) -> String {
-    let done = || "no replica is left; it is being taken out of the partition map".to_owned();
+    let map = layout.map();
+    let done = || match map.dropped_at_risk(node, |_| true) {
+        Some(database) => format!(
+            "the backups of the dropped database {} may lack its last commits; if the removal does not end, UNDROP it, \
+             or PURGE it with KEEP BACKUPS",
+            map.full_name(database)
+        ),
+        None => "no replica is left; it is being taken out of the partition map".to_owned(),
+    };
     layout.drain_progress(node, DrainGoal::Empty).unwrap_or_else(done)
 }
 

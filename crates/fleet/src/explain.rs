@@ -5,7 +5,7 @@ use crate::layout::{Fit, Layout, NodeState, Step};
 use crate::planner::PlanScope;
 use crate::rules::Strictness;
 use quorate_model::disk::Size;
-use quorate_model::{Database, NodeId, PlanStep, StepAction, StepReason, Unit};
+use quorate_model::{Database, NodeId, PartitionMap, PlanStep, StepAction, StepReason, Unit};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeBalance {
@@ -35,6 +35,10 @@ pub struct RuleVerdict {
 }
 
 impl Layout<'_> {
+    pub fn map(&self) -> &PartitionMap {
+        self.map
+    }
+
     pub fn balance(&self) -> Vec<NodeBalance> {
         let of = |node: usize| {
             let entry = &self.nodes[node];

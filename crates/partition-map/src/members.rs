@@ -20,6 +20,8 @@ const MEMBERS_PAUSE: Duration = Duration::from_millis(250);
 /// A change of voters takes two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that is silent for so long no longer counts as able to take part in an undrop.
+const DOWN_AFTER: Duration = Duration::from_secs(30);
 /// Entries that a node may lack and count as current.
 const NEARLY_CURRENT: u64 = 100;
 
@@ -111,12 +113,16 @@ impl MembershipManager {
                 continue;
             }
             let map = self.map.borrow().clone();
-            let is_out = |node: &NodeId| map.roster.removed.contains(node) || map.is_vacated(*node);
+            let is_up =
+                |node: NodeId| node == self.node || self.replies.silence(node.0, since, now) < DOWN_AFTER;
+            // A database may have been dropped since the removal began.
+            let may_leave = |node: NodeId| map.is_vacated(node) && map.dropped_at_risk(node, is_up).is_none();
+            let is_out = |node: &NodeId| map.roster.removed.contains(node) || may_leave(*node);
             let known = self.peers.nodes().into_iter().chain(map.nodes.keys().copied());
             let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
             let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
             let learner_out = membership.learner_ids().map(NodeId).find(is_out);
-            let vacated = |node: &&NodeId| map.is_vacated(**node) && membership.get_node(&node.0).is_none();
+            let vacated = |node: &&NodeId| may_leave(**node) && membership.get_node(&node.0).is_none();
             if let Some(learner) = missing {
                 self.add(learner).await;
             } else if self.needs_cluster_id() {

@@ -14,7 +14,29 @@ pub fn expired(book: &TenantState, keep_ms: u64, now_ms: u64) -> Vec<DatabaseId>
     due.map(|kept| kept.record.id).collect()
 }
 
-/// The oldest with a copy on `node`, if its disk is too full for new copies.
+/// The oldest with a copy on `node`, if its disk is too full for new copies. A database with commits that its backups
+/// lack comes last, and only if the disk is in danger.
+pub fn for_disk_space(
+    book: &TenantState,
+    node: NodeId,
+    disk: &DiskReport,
+    limit_percent: u64,
+    now_ms: u64,
+    has_unarchived_commits: impl Fn(DatabaseId) -> bool,
+) -> Option<DatabaseId> {
+    let oldest = book
+        .dropped
+        .values()
+        .filter(|kept| !kept.is_surplus() && kept.has_copy_on(node))
+        .min_by_key(|kept| (has_unarchived_commits(kept.record.id), kept.number))?;
+    let is_in_danger = matches!(disk.state, DiskState::NearlyFull | DiskState::Full);
+    let is_over_limit =
+        disk.total_bytes.saturating_sub(disk.free_bytes) > disk.total_bytes / 100 * limit_percent;
+    let is_dispensable = oldest.at_ms + GRACE_MS <= now_ms && !has_unarchived_commits(oldest.record.id);
+    (is_in_danger || is_over_limit && is_dispensable).then_some(oldest.record.id)
+}
+
+#[deprecated(note = "use for_disk_space, which spares unarchived commits")]
 pub fn for_room(
     book: &TenantState,
     node: NodeId,
@@ -22,15 +44,7 @@ pub fn for_room(
     limit_percent: u64,
     now_ms: u64,
 ) -> Option<DatabaseId> {
-    let oldest = book
-        .dropped
-        .values()
-        .filter(|kept| !kept.is_surplus() && kept.has_copy_on(node))
-        .min_by_key(|kept| kept.number)?;
-    let is_in_danger = matches!(disk.state, DiskState::NearlyFull | DiskState::Full);
-    let is_over_limit =
-        disk.total_bytes.saturating_sub(disk.free_bytes) > disk.total_bytes / 100 * limit_percent;
-    (is_in_danger || is_over_limit && oldest.at_ms + GRACE_MS <= now_ms).then_some(oldest.record.id)
+    for_disk_space(book, node, disk, limit_percent, now_ms, |_| false)
 }
 
 #[cfg(test)]
@@ -60,7 +74,7 @@ mod tests {
                 TenantCommand::Drop { server: "s".into(), name: name.into(), now_ms: 0, by: String::new() };
             map.apply(Command::Tenant(drop)).map(|_| id).unwrap()
         });
-        let purged = |node, free_bytes, state, now_ms| {
+        let purged_beside = |unarchived: &[DatabaseId], node, free_bytes, state, now_ms| {
             let disk = DiskReport {
                 directory: String::new(),
                 keeps: Vec::new(),
@@ -68,8 +82,12 @@ mod tests {
                 free_bytes,
                 state,
             };
-            for_room(&map.tenants, NodeId(node), &disk, 80, now_ms)
+            for_disk_space(&map.tenants, NodeId(node), &disk, 80, now_ms, |id| unarchived.contains(&id))
         };
+        assert_eq!(purged_beside(&ids[..1], 1, 19, DiskState::Healthy, GRACE_MS), Some(ids[1]));
+        assert_eq!(purged_beside(&ids, 1, 19, DiskState::Healthy, GRACE_MS), None);
+        assert_eq!(purged_beside(&ids, 1, 2, DiskState::NearlyFull, GRACE_MS), Some(ids[0]));
+        let purged = |node, free_bytes, state, now_ms| purged_beside(&[], node, free_bytes, state, now_ms);
         assert_eq!(purged(1, 19, DiskState::Healthy, GRACE_MS), Some(ids[0]));
         assert_eq!(purged(1, 2, DiskState::NearlyFull, 0), Some(ids[0]));
         let spared = [

@@ -227,7 +227,7 @@ impl AdminStatement for AlterSettings {
                 .notice(format!("the change is applied in the background; {progress} shows what is pending. If it needs a restart, a switchover aborts long transactions"))
                 .await;
         }
-        // Only the current map has the rolled-back parameters that this statement retries.
+        // This uses the current map, because `after` lacks the rolled-back parameters that this statement retries.
         unlogged::warn_of_settings(session, owner, &before, &session.context.map()).await;
         if has(SettingGroup::Limits) && !(has_memory && changes.len() == 1) {
             objective::tell_consequences(session, &before, &after, changes).await;

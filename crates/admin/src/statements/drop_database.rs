@@ -65,8 +65,8 @@ impl AdminStatement for DropDatabase {
                 && session.fresh_map().await.slept_unarchived(sleeper.id)
             {
                 let warning = format!(
-                    "the backups of {name} lack its last commits, because it fell asleep while its archive was \
-                     failing; to keep them, UNDROP it and drop it again once SHOW BACKUPS shows it as ok"
+                    "the backups of {name} may lack its last commits, because it fell asleep before they were known to be \
+                     archived; to keep them, UNDROP it and drop it again once SHOW BACKUPS shows it as ok"
                 );
                 session.warn(warning).await;
             }

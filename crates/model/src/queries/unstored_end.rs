@@ -2,7 +2,7 @@
 
 use super::sleep::was_archived_before_sleep;
 use crate::backups::{ArchiveLife, ArchiveNote, ArchiveRecord};
-use crate::{BackupCommand, Command, DatabaseId, PartitionMap};
+use crate::{BackupCommand, Command, Database, DatabaseId, NodeId, PartitionMap};
 
 /// What the backups of a dropped database may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,10 +14,11 @@ pub enum UnstoredEnd {
 }
 
 impl PartitionMap {
-    /// Whether a dropped database was asleep, with commits that were not archived.
+    /// Whether a dropped database was asleep, with commits that its archive may lack. Release 0.9 did not record that.
     pub fn slept_unarchived(&self, id: DatabaseId) -> bool {
         let sleeper = self.tenants.dropped.get(&id).filter(|kept| kept.record.is_asleep());
-        sleeper.is_some_and(|kept| was_archived_before_sleep(&kept.facts) == Some(false))
+        let has_archive = self.backups.of(id).next().is_some();
+        has_archive && sleeper.is_some_and(|kept| was_archived_before_sleep(&kept.facts) != Some(true))
     }
 
     /// When an archive ended, if it has every commit up to then.
@@ -40,6 +41,21 @@ impl PartitionMap {
             .map(|record| Command::Backup(BackupCommand::Note(record.id, ArchiveNote::Failing(true))))
             .collect();
         (!marks.is_empty()).then_some(Command::Batch(marks))
+    }
+
+    /// A dropped database is purged with any of its nodes. This returns one on `node` whose backups lack commits that an
+    /// undrop could still save.
+    pub fn dropped_at_risk(&self, node: NodeId, is_up: impl Fn(NodeId) -> bool) -> Option<&Database> {
+        let can_undrop = |database: &Database| {
+            let members = database.members();
+            let nodes = members.iter().filter_map(|member| database.node_of(*member));
+            2 * nodes.filter(|node| is_up(*node)).count() > members.len()
+        };
+        let mut purged =
+            self.tenants.dropped.values().filter(|kept| kept.has_copy_on(node)).map(|kept| &kept.record);
+        purged.find(|database| {
+            self.unstored_end(database.id) == Some(UnstoredEnd::Whole) && can_undrop(database)
+        })
     }
 
     /// `None` also if it has no backups to rely on.

@@ -68,10 +68,12 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
         let mut due = purge::expired(&map.tenants, setting(&settings::KEEP_DROPPED_S) * 1_000, unix_ms());
         due.retain(|_| leader.borrow().is_me);
         // While backups of it remain that lack its last commits, only a full disk or an operator purges a database.
-        due.retain(|id| map.unstored_end(*id) != Some(UnstoredEnd::Whole));
+        let has_unarchived_commits = |id| map.unstored_end(id) == Some(UnstoredEnd::Whole);
+        due.retain(|id| !has_unarchived_commits(*id));
         let limit = setting(&settings::DISK_LIMIT_PERCENT);
-        let for_room = replica_disk(&reports)
-            .and_then(|disk| purge::for_room(&map.tenants, service.node, disk, limit, unix_ms()));
+        let for_room = replica_disk(&reports).and_then(|disk| {
+            purge::for_disk_space(&map.tenants, service.node, disk, limit, unix_ms(), has_unarchived_commits)
+        });
         due.extend(for_room);
         // Its data may be all that has the end of its log.
         due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));

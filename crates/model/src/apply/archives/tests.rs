@@ -283,12 +283,14 @@ fn a_dropped_sleeper_counts_as_archived_only_with_evidence() {
 
 #[test]
 fn the_archive_of_an_unarchived_sleeper_stays_incomplete_after_a_purge() {
-    for is_archived in [true, false] {
+    for (records, is_archived) in [(&[(100, true)][..], true), (&[(100, false)], false), (&[], false)] {
         let (mut map, app) = cluster();
         let archive = take_base(&mut map, app);
         let complete_until = |map: &PartitionMap| map.complete_until_ms(map.backups.get(archive).unwrap());
-        fall_asleep(&mut map, app, &[(100, is_archived)]);
+        fall_asleep(&mut map, app, records);
         drop_app(&mut map, 5);
+        assert_eq!(map.dropped_at_risk(NodeId(1), |_| true).is_some(), !is_archived);
+        assert!(map.dropped_at_risk(NodeId(1), |node| node == NodeId(1)).is_none());
         assert_eq!(complete_until(&map), is_archived.then_some(5));
         if !is_archived {
             map.apply(map.mark_incomplete_archives().unwrap()).unwrap();
