@@ -3,10 +3,11 @@
 use super::binaries::{BUILD_ALL, SETUP_FULL, TestBinary, prepare};
 use super::impact::ChangeImpact;
 use super::job::Job;
-use super::plan::{self, TestSize};
+use super::plan;
 use super::results::KeptResults;
 use super::runner::TestRunner;
 use super::seeds::{self, FreshSeed, REGRESSION_SEEDS};
+use super::size::TestSize;
 use super::stage::TestStage;
 use super::tree::SourceTree;
 use crate::job_table::JobTable;

@@ -11,6 +11,7 @@ pub mod quick;
 mod results;
 mod runner;
 mod seeds;
+mod size;
 mod stage;
 mod tree;
 
@@ -18,9 +19,9 @@ use crate::job_table::JobTable;
 use crate::workspace::{self, script};
 use anyhow::{Context, bail};
 use binaries::{BUILD_ALL, BUILD_FOR_CLUSTERS, SETUP_QUICK, prepare};
-pub use plan::TestSize;
-use plan::TestSize::Quick;
 use runner::TestRunner;
+pub use size::TestSize;
+use size::TestSize::Quick;
 
 /// `cargo xtask test KIND [NAME]`, or with only a part of some tests' names.
 pub fn part(kind: &str, name: Option<&str>) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 use super::binaries::TestBinary;
 use super::job::Job;
 use super::lint;
+use super::size::TestSize;
 use super::stage::TestStage;
 use crate::job_table::JobTable;
 use crate::workspace::{cargo, command, script, target};
@@ -17,34 +18,6 @@ const REGRESS_SUITES: [(&str, u16); 4] =
     [("pipeline", 26_432), ("isolation", 26_442), ("regress", 26_452), ("import", 26_462)];
 /// Marks the cluster tests that only repeat what another test does.
 const SOAK_MARK: &str = "::soak_";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TestSize {
-    Quick,
-    /// Every kind of test and fault, once.
-    Full,
-    /// The repetitions.
-    Soak,
-}
-
-impl TestSize {
-    pub fn pick<T>(self, quick: T, full: T) -> T {
-        if self == TestSize::Quick { quick } else { full }
-    }
-
-    /// Returns 0 if the table has no time for the job.
-    pub fn expected_seconds(self, table: &JobTable, job: &str) -> u64 {
-        table.row(job).map_or(0, |row| self.pick(row.quick_seconds, row.full_seconds))
-    }
-
-    pub fn make_target(self) -> &'static str {
-        match self {
-            TestSize::Quick => "test",
-            TestSize::Full => "test-all",
-            TestSize::Soak => "soak",
-        }
-    }
-}
 
 pub fn checks() -> TestStage {
     TestStage { name: "checks", parallel: lint::cheap(), ..TestStage::default() }

@@ -3,8 +3,8 @@
 use super::binaries::{self, BUILD_ALL, SETUP_QUICK, prepare};
 use super::impact::{ChangeImpact, CheckSelection, is_page};
 use super::job::log_directory;
-use super::plan::TestSize::Quick;
 use super::runner::{self, TestRunner};
+use super::size::TestSize::Quick;
 use super::tree::{self, SourceTree};
 use super::{lint, plan, seeds};
 use anyhow::Context;

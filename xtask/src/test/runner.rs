@@ -1,8 +1,8 @@
 //! Runs stages of jobs and reports their results.
 
 use super::job::{self, Job, JobResult};
-use super::plan::TestSize;
 use super::results::KeptResults;
+use super::size::TestSize;
 use super::stage::TestStage;
 use super::tree::SourceTree;
 use crate::job_table::{self, JobTable};

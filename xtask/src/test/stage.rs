@@ -1,7 +1,7 @@
 //! A stage of a test run: its jobs, their order, and which of them may run side by side.
 
 use super::job::Job;
-use super::plan::TestSize;
+use super::size::TestSize;
 use crate::job_table::JobTable;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
