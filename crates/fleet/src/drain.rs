@@ -1,8 +1,9 @@
 //! Whether a node can stop or be emptied, and the steps that take its databases off it.
 
 use crate::layout::{Layout, NodeState, Step};
-use crate::rules::{Objection, Strictness};
+use crate::rules::{Objection, Strictness, promotion};
 use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, Phase, ReplicaState, StepAction, StepReason};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Databases that an obstacle names before it only counts the rest.
@@ -156,11 +157,15 @@ impl Layout<'_> {
         }
     }
 
-    /// The databases for which a drain still has to begin a step: primaries first, then the largest.
+    /// The databases for which a drain still has to begin a step: primaries first, by their promised CPU, then the largest.
     pub(crate) fn left_on(&self, node: usize, goal: DrainGoal) -> Vec<usize> {
         let mut left = self.nodes[node].databases.clone();
         left.retain(|database| self.is_left_on(*database, node, goal));
-        left.sort_by_key(|d| (self.databases[*d].nodes[0] != node, u64::MAX - self.databases[*d].bytes, *d));
+        left.sort_by_key(|database| {
+            let entry = &self.databases[*database];
+            let promised = (entry.nodes[0] == node).then(|| promotion(entry).millicores);
+            (Reverse(promised), Reverse(entry.bytes), *database)
+        });
         left
     }
 

@@ -3,7 +3,7 @@
 use crate::layout::load::{Measure, add};
 use crate::layout::{DatabaseEntry, Fit, Layout, NodeState};
 use crate::observations::CopyCondition;
-use crate::rules::{Objection, Strictness};
+use crate::rules::{Objection, Strictness, promotion};
 use quorate_model::postgres::TESTED_MAJORS;
 use quorate_model::promises::Promised;
 use quorate_model::{Database, DatabaseId, NodeId, Objective, Phase};
@@ -112,7 +112,13 @@ impl Layout<'_> {
         let allowed =
             database.nodes[1..].iter().copied().filter(|n| self.swap_objection(database, *n).is_none());
         allowed.min_by_key(|node| {
-            let leading = self.scales.burden(*node, &[Measure::Primaries, Measure::Cpu]);
+            let entry = &self.nodes[*node];
+            // Measured load changes, and a drain that followed it could use up room that its trial had counted on.
+            let leading = if promotion(database).millicores > 0 {
+                entry.promised.millicores as f64 / entry.millicores.max(1) as f64
+            } else {
+                self.scales.burden(*node, &[Measure::Primaries, Measure::Cpu])
+            };
             (self.fits[database.kind][*node] != Fit::Same, leading.to_bits(), *node)
         })
     }
