@@ -3,6 +3,10 @@
 //! `make test` runs each test at its quick size, from a fixed seed. `make test-all` runs it at its full size, from a
 //! fresh seed, and adds the cluster tests marked `#[ignore = "make test-all"]`.
 
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
 /// The seed where `QUORATE_SEED` names none.
 const FIXED_SEED: u64 = 1;
 
@@ -23,6 +27,14 @@ pub fn pick<T>(quick: T, full: T) -> T {
 pub fn select<T: Clone + PartialEq>(all: &[T], quick: &[T]) -> Vec<T> {
     assert!(quick.iter().all(|case| all.contains(case)), "a quick case is missing from the full run");
     pick(quick, all).to_vec()
+}
+
+/// Chooses `count` of the cases by the seed. A test of `make soak` has them all.
+pub fn sample<T: Clone>(all: &[T], count: usize) -> Vec<T> {
+    let mut cases = all.to_vec();
+    cases.shuffle(&mut StdRng::seed_from_u64(seed()));
+    cases.truncate(count);
+    cases
 }
 
 /// The number from which a test derives its random choices.

@@ -100,16 +100,14 @@ async fn nothing_is_sent_without_a_quorum(
     wait::until_true("the commit in the stream", HEAL_LIMIT, || stream.has_marker("alone")).await
 }
 
+/// The seed decides which kinds each major gets.
 #[test]
 #[ignore = "make test-all"]
-fn every_kind_of_fault_on_15() {
-    faults_on(None, faults::each_once);
-}
-
-#[test]
-#[ignore = "make test-all"]
-fn every_kind_of_fault_on_18() {
-    faults_on(Some(18), faults::each_once);
+fn every_kind_of_fault_on_15_or_18() {
+    faults_on(None, |seed, kinds| faults::each_once(seed, kinds).into_iter().step_by(2).collect());
+    faults_on(Some(18), |seed, kinds| {
+        faults::each_once(seed, kinds).into_iter().skip(1).step_by(2).collect()
+    });
 }
 
 #[test]

@@ -52,7 +52,11 @@ pub fn long(
     }
     jobs.extend(REGRESS_SUITES.map(regress));
     jobs.push(Job::step("kernel", script("kernel-test", &[])));
+    // At full size these need both CPUs: five or six containers under load, and eight nodes.
+    let is_large = |job: &mut Job| ["cluster containers", "cluster fleet"].contains(&job.name());
+    let large: Vec<Job> = jobs.extract_if(.., is_large).collect();
     let mut stage = TestStage::new("cluster tests", jobs, table, size);
+    stage.alone.extend(large);
     stage.background = vec![
         model(&["--bound", "small"]),
         sim(seed, FULL_SIM_SEEDS),

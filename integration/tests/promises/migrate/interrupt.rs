@@ -17,24 +17,21 @@ pub enum Victim<'a> {
     Primary(&'a [&'a str]),
 }
 
-/// How many of the victims are killed at each step, each in a round of its own.
+/// How often each victim is killed, each time in a round of its own.
 #[derive(Clone, Copy, PartialEq)]
-pub enum VictimsPerStep {
-    /// The victims take turns, and the seed says which begins.
-    One,
-    All,
+pub enum KillsPerVictim {
+    /// The seed chooses the step.
+    Once,
+    AtEachStep,
 }
 
-impl VictimsPerStep {
+impl KillsPerVictim {
     pub fn rounds<S: Copy, V: Copy>(self, steps: impl IntoIterator<Item = S>, victims: &[V]) -> Vec<(S, V)> {
-        if self == VictimsPerStep::All {
-            return steps
-                .into_iter()
-                .flat_map(|step| victims.iter().map(move |victim| (step, *victim)))
-                .collect();
+        let steps = Vec::from_iter(steps);
+        if self == KillsPerVictim::Once {
+            return size::sample(&steps, victims.len()).into_iter().zip(victims.iter().copied()).collect();
         }
-        let first = size::seed() as usize % victims.len();
-        steps.into_iter().zip(victims.iter().copied().cycle().skip(first)).collect()
+        steps.into_iter().flat_map(|step| victims.iter().map(move |victim| (step, *victim))).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! An import under the ledger loses nothing, whatever is killed, and never are both sides writable.
 
-use super::interrupt::{self, Victim, VictimsPerStep};
+use super::interrupt::{self, KillsPerVictim, Victim};
 use super::{CONTENTS, EXPECTED, filled_source, plain, psql, quorate, says, socket_url};
 use crate::applications::expect;
 use crate::coordinator_loss::GAP_LIMIT;
@@ -94,17 +94,17 @@ fn an_import_follows_through_a_failover_and_cuts_over() {
 
 #[test]
 #[ignore = "make test-all"]
-fn an_import_survives_a_kill_at_each_step() {
-    kill_at_each_step(VictimsPerStep::One);
+fn an_import_survives_each_kind_of_kill() {
+    kill_and_repeat(KillsPerVictim::Once);
 }
 
 #[test]
 #[ignore = "make soak"]
 fn soak_an_import_survives_every_kill_at_each_step() {
-    kill_at_each_step(VictimsPerStep::All);
+    kill_and_repeat(KillsPerVictim::AtEachStep);
 }
 
-fn kill_at_each_step(per_step: VictimsPerStep) {
+fn kill_and_repeat(kills: KillsPerVictim) {
     let limit = Some(Duration::from_secs(3600));
     with_cluster(ClusterOptions { nodes: 3, limit, ..ClusterOptions::default() }, async |cluster| {
         let source = plain(None).await?;
@@ -116,7 +116,7 @@ fn kill_at_each_step(per_step: VictimsPerStep) {
             ("source", Victim::Plain(&source)),
             ("target", Victim::Primary(&["acme.app"])),
         ];
-        for (step, (name, victim)) in per_step.rounds(MIGRATION_STEPS, &victims) {
+        for (step, (name, victim)) in kills.rounds(MIGRATION_STEPS, &victims) {
             let round = async {
                 let ledger = ledger_on(&[source.endpoint()]).await?;
                 eprintln!("{name} at {step}: {}", interrupt::run(cluster, &cutover, step, victim).await?);

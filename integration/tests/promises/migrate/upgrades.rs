@@ -1,6 +1,6 @@
 //! `quorate upgrade-database` takes a database from 15 to 18 under the ledger.
 
-use super::interrupt::{self, Victim, VictimsPerStep};
+use super::interrupt::{self, KillsPerVictim, Victim};
 use super::online::{CHANGES, UNFOLLOWED, has_the_changes, ledger_on};
 use super::{psql, quorate, says};
 use crate::applications::expect;
@@ -142,17 +142,17 @@ fn unlogged_tables_keep_their_rows() {
 
 #[test]
 #[ignore = "make test-all"]
-fn an_upgrade_survives_a_kill_at_each_step() {
-    kill_at_each_step(VictimsPerStep::One);
+fn an_upgrade_survives_each_kind_of_kill() {
+    kill_and_repeat(KillsPerVictim::Once);
 }
 
 #[test]
 #[ignore = "make soak"]
 fn soak_an_upgrade_survives_every_kill_at_each_step() {
-    kill_at_each_step(VictimsPerStep::All);
+    kill_and_repeat(KillsPerVictim::AtEachStep);
 }
 
-fn kill_at_each_step(per_step: VictimsPerStep) {
+fn kill_and_repeat(kills: KillsPerVictim) {
     with_cluster(
         ClusterOptions { limit: Some(Duration::from_secs(3600)), ..three_nodes_on(18) },
         async |cluster| {
@@ -162,7 +162,7 @@ fn kill_at_each_step(per_step: VictimsPerStep) {
                 ("target", Victim::Primary(&["demo.upgrade-old", "demo.old"])),
             ];
             let steps = MIGRATION_STEPS.into_iter().chain(["turning logical replication on"]);
-            for (step, (name, victim)) in per_step.rounds(steps, &victims) {
+            for (step, (name, victim)) in kills.rounds(steps, &victims) {
                 let round = async {
                     let (ports, upgrade) = database_of_15(cluster, "old").await?;
                     psql(&ports[0].url(), CHANGES).await?;

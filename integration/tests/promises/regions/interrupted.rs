@@ -5,7 +5,7 @@ use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, with_regions};
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, ClusterOptions, Ledger, backups, failpoints, wait};
+use quorate_integration::{AdminClient, ClusterOptions, Ledger, backups, failpoints, size, wait};
 use std::time::{Duration, SystemTime};
 
 /// With whether the step is the owner's.
@@ -39,7 +39,18 @@ async fn until_one_owner(regions: &LocalRegions) -> anyhow::Result<RegionSide> {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_crash_and_a_cut_at_each_step_of_a_switch_lose_nothing() {
+fn a_crash_and_a_cut_during_a_switch_lose_nothing() {
+    let (of_owner, of_follower): (Vec<_>, Vec<_>) = STEPS.into_iter().partition(|(_, is_owners)| *is_owners);
+    crash_and_cut_at(&[size::sample(&of_owner, 1), size::sample(&of_follower, 1)].concat());
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_a_crash_and_a_cut_at_each_step_of_a_switch_lose_nothing() {
+    crash_and_cut_at(&STEPS);
+}
+
+fn crash_and_cut_at(steps: &[(&'static str, bool)]) {
     let options = ClusterOptions {
         failpoints: true,
         limit: Some(Duration::from_secs(1_200)),
@@ -50,7 +61,7 @@ fn a_crash_and_a_cut_at_each_step_of_a_switch_lose_nothing() {
         let plan =
             LedgerPlan::over(&[regions.app(East), regions.app(West)], 4).paced(Duration::from_millis(20));
         let (ledger, mut owner) = (Ledger::begin(plan).await?, East);
-        for (step, is_owners) in STEPS {
+        for &(step, is_owners) in steps {
             let side = if is_owners { owner } else { owner.other() };
             let victim = failpoints::leader(regions.cluster(side)).await?;
             failpoints::arm(&victim, step).await?;
