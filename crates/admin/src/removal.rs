@@ -91,9 +91,12 @@ fn check_dropped(map: &PartitionMap, node: NodeId, answering: &BTreeSet<NodeId>)
         "the dropped database {name} would be purged with {}, and its backups may lack its last commits",
         map.name_of(node)
     );
-    let which = format!("DATABASE {name} ID {}", database.id);
-    Err(SqlError::wrong_state(message)
-        .hint(format!("UNDROP {which} keeps them. PURGE {which} KEEP BACKUPS gives them up.")))
+    Err(SqlError::wrong_state(message).hint(undrop_or_purge(map, database)))
+}
+
+fn undrop_or_purge(map: &PartitionMap, database: &Database) -> String {
+    let which = format!("DATABASE {} ID {}", map.full_name(database), database.id);
+    format!("UNDROP {which} keeps them. PURGE {which} KEEP BACKUPS gives them up.")
 }
 
 fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Result<(), SqlError> {
@@ -117,9 +120,9 @@ pub fn progress(layout: &Layout<'_>, node: NodeId) -> String {
     let map = layout.map();
     let done = || match map.dropped_at_risk(node, |_| true) {
         Some(database) => format!(
-            "the backups of the dropped database {} may lack its last commits; if the removal does not end, UNDROP it, \
-             or PURGE it with KEEP BACKUPS",
-            map.full_name(database)
+            "it waits for the dropped database {}, whose backups may lack its last commits. {}",
+            map.full_name(database),
+            undrop_or_purge(map, database)
         ),
         None => "no replica is left; it is being taken out of the partition map".to_owned(),
     };

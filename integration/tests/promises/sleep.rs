@@ -251,7 +251,13 @@ fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
 }
 
 /// Inserts a row while the store is away, makes `demo.app` give its memory to `demo.busy`, and drops it in its sleep.
-async fn drop_with_unarchived_row(cluster: &Cluster, admin: &AdminClient, row: u32) -> anyhow::Result<()> {
+/// The removal of the node `leaving` begins just before the drop.
+async fn drop_with_unarchived_row(
+    cluster: &Cluster,
+    admin: &AdminClient,
+    row: u32,
+    leaving: Option<&str>,
+) -> anyhow::Result<()> {
     let port = cluster.nodes()[0].app();
     let [store, away] = ["archive/databases", "away"].map(|name| cluster.demo_dir().join(name));
     let writer = port.session().await?;
@@ -264,6 +270,9 @@ async fn drop_with_unarchived_row(cluster: &Cluster, admin: &AdminClient, row: u
     let busy = port.with_database("busy").session().await?;
     busy.run("BEGIN").await?;
     asleep(cluster, admin).await?;
+    if let Some(node) = leaving {
+        admin.rows(&format!("REMOVE NODE {node} NOWAIT")).await?;
+    }
     admin.run_operation("DROP DATABASE demo.app", HEAL_LIMIT).await?;
     std::fs::rename(&away, &store)?;
     admin.rows("ALTER CLUSTER RESET awake_memory").await?;
@@ -273,7 +282,7 @@ async fn drop_with_unarchived_row(cluster: &Cluster, admin: &AdminClient, row: u
 #[test]
 #[ignore = "make test-all"]
 fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
-    with_cluster(ClusterOptions { archive: true, ..three_nodes() }, async |cluster| {
+    with_cluster(ClusterOptions { archive: true, ..ClusterOptions::default() }, async |cluster| {
         let admin = cluster.admin().await?;
         let port = cluster.nodes()[0].app();
         let was_warned =
@@ -284,18 +293,26 @@ fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
         backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
 
         // The undrop brings the first row into the archive. The second row never gets there.
-        drop_with_unarchived_row(cluster, &admin, 1).await?;
+        let view = admin.database(DEMO_DATABASE).await?;
+        let leaving = &view.secondaries().find(|replica| replica.node != "n1").context("a secondary")?.node;
+        drop_with_unarchived_row(cluster, &admin, 1, Some(leaving)).await?;
+        admin.until_row("SHOW NODES", &[("membership", "last commits")], HEAL_LIMIT).await?;
         admin.rows("ALTER CLUSTER SET keep_dropped_s = 1").await?;
-        // The leader looks for expired drops each second, and must spare this one.
+        // The leader looks for expired drops each second, and must spare this one. So must the removal.
         tokio::time::sleep(Duration::from_secs(4)).await;
         admin.rows("ALTER CLUSTER RESET keep_dropped_s").await?;
         admin.rows_within("UNDROP DATABASE demo.app", HEAL_LIMIT).await?;
+        wait::until("the end of the removal", HEAL_LIMIT, async || {
+            let nodes = admin.nodes().await?;
+            Ok(if nodes.len() == 3 { Ok(()) } else { Err(nodes) })
+        })
+        .await?;
         admin.until_row("SHOW STATUS", &[("severity", "ok")], HEAL_LIMIT).await?;
         backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
-        drop_with_unarchived_row(cluster, &admin, 2).await?;
+        drop_with_unarchived_row(cluster, &admin, 2, None).await?;
         admin.rows_within("SLEEP DATABASE demo.busy", HEAL_LIMIT).await?;
         admin.run_operation("DROP DATABASE demo.busy", HEAL_LIMIT).await?;
-        for statement in ["DROP SERVER demo", "REMOVE NODE n3"] {
+        for statement in ["DROP SERVER demo", "REMOVE NODE n1"] {
             let (code, text) = admin.expect_error(statement).await?;
             ensure!(code == "55000" && text.contains("demo.app") && text.contains("last commits"), "{text}");
         }
