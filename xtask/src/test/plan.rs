@@ -50,8 +50,8 @@ pub fn long(
     if size == TestSize::Soak {
         return Ok(vec![TestStage::serial("repetitions", jobs)]);
     }
-    jobs.extend(REGRESS_SUITES.map(regress));
-    jobs.push(Job::step("kernel", script("kernel-test", &[])));
+    jobs.splice(..0, REGRESS_SUITES.map(regress));
+    jobs.insert(0, Job::step("kernel", script("kernel-test", &[])));
     // At full size these need both CPUs: five or six containers under load, and eight nodes.
     let is_large = |job: &mut Job| ["cluster containers", "cluster fleet"].contains(&job.name());
     let large: Vec<Job> = jobs.extract_if(.., is_large).collect();
