@@ -309,11 +309,20 @@ impl PreparedStatements {
         if self.pending.front().is_some_and(|first| first.number == number)
             && let Some(Pending { name, statement, .. }) = self.next_pending()
         {
-            self.close(&name);
-            self.bytes += statement.body.len();
             self.recent.push((number, name.clone()));
-            self.statements.insert(name, statement);
+            self.insert(name, statement);
         }
+    }
+
+    pub(crate) fn insert(&mut self, name: Box<[u8]>, statement: Prepared) {
+        self.close(&name);
+        self.bytes += statement.body.len();
+        self.statements.insert(name, statement);
+    }
+
+    /// The names whose Parse is not answered yet.
+    pub(crate) fn pending_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.pending.iter().map(|pending| &*pending.name)
     }
 
     /// `ReadyForQuery`.

@@ -9,7 +9,7 @@
 mod sql_texts;
 
 use super::descriptions::{RowType, StatementDescription, put_describe, put_marker, put_parse};
-use super::prepared::PreparedStatements;
+use super::prepared::{PreparedStatements, StatementTexts};
 use super::restore::{begin_savepoint, read_as, roll_back_savepoint};
 use super::settings::{ReadingStyle, SessionSettings};
 use super::statement_cache::{
@@ -201,6 +201,15 @@ impl StatementNames {
         self.deallocated.clear();
         self.unnamed_here = false;
         std::mem::take(&mut self.server)
+    }
+
+    /// Adds statements of the client that no server has.
+    pub(crate) fn add_statements(&mut self, statements: &StatementTexts) {
+        for (name, prepared) in statements {
+            let statement = self.all.described(prepared.text(), prepared.rows);
+            let named = NamedStatement { statement, since: self.all.serial(), style: prepared.style.clone() };
+            self.named.insert(name.clone(), named);
+        }
     }
 
     pub fn is_full(&self) -> bool {

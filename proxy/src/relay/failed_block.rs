@@ -5,6 +5,7 @@ use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::ready_for_query;
 use crate::pipe::buffer::NextMessage;
 use crate::protocol::failed_block::{LocalReply, PendingError};
+use crate::protocol::prepared::StatementTexts;
 use crate::sql::guard;
 
 const CLOSE_COMPLETE: [u8; 5] = [b'3', 0, 0, 0, 4];
@@ -45,6 +46,14 @@ impl Relay {
     pub fn answer_with(&mut self, answer: &[u8]) {
         self.down.insert(answer);
         self.tracker.reset();
+    }
+
+    /// Remembers the statements whose ParseComplete was in such a reply, so that the next backend gets them.
+    pub(crate) fn add_statements(&mut self, statements: StatementTexts) {
+        if let Some(naming) = &mut self.pooling.names {
+            naming.add_statements(&statements);
+        }
+        self.tracker.add_statements(statements);
     }
 
     pub(super) fn process_without_server(&mut self) -> Option<RelayEvent> {

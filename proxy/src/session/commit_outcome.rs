@@ -67,8 +67,8 @@ impl ProxyContext {
 }
 
 impl ClientSession {
-    /// Determines the outcome of the commit in flight and answers the client.
-    pub(super) async fn resolve(&mut self, committing: Committing, why: &str) -> Flow {
+    /// Determines the outcome of the commit in flight and answers the client. `rest` is the backend's withheld output.
+    pub(super) async fn resolve(&mut self, committing: Committing, rest: &[u8], why: &str) -> Flow {
         let Committing { id, answer, kept_if_committed, kept_if_aborted } = committing;
         let until = Instant::now() + self.shared.config.hold;
         let told = tokio::select! {
@@ -80,7 +80,9 @@ impl ClientSession {
         };
         let (outcome, kept) = match told {
             Resolution::Committed => {
+                let statements = self.relay.tracker.statements_in_flight(rest);
                 self.relay.answer_with(&answer);
+                self.relay.add_statements(statements);
                 ("committed", kept_if_committed)
             }
             Resolution::Aborted if self.relay.handle.is_killed() => return self.end_as_killed().await,

@@ -326,7 +326,9 @@ impl ClientSession {
                 Flow::Continue
             }
             LossEffect::State(kept) => self.lost_state(why, &kept).await,
-            LossEffect::Committing(committing) => self.resolve(*committing, why).await,
+            LossEffect::Committing(committing) => {
+                self.resolve(*committing, &rest.unwrap_or_default(), why).await
+            }
             LossEffect::Unknown(kept) => self.unknown(why, None, kept).await,
         }
     }

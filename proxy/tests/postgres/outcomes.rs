@@ -4,6 +4,7 @@
 //! transaction ids and writing the promotion horizons themselves.
 use crate::common::raw::{RawClient, bind, execute, message, parse, query, sync};
 use crate::common::*;
+use quorate_model::{DatabaseOption, PoolMode};
 use std::time::Duration;
 
 /// The initial term of a [`Cluster`].
@@ -134,6 +135,8 @@ enum Circumstance {
     Lapsed,
     /// The client logged in before the map showed the primary's re-election.
     MapBehind,
+    /// The database has transaction pooling.
+    Pooled,
 }
 
 async fn lose_when(
@@ -142,11 +145,27 @@ async fn lose_when(
     entry: usize,
     prepare: impl AsyncFnOnce(&Postgres, i64),
 ) -> Vec<(u8, Vec<u8>)> {
+    let (reply, next) = lose_and_send(circumstance, way, entry, prepare, &query("select 7")).await;
+    assert_eq!(next, b"TDCZ", "the session must survive: {}", way.name);
+    reply
+}
+
+/// Also returns the tags of the reply to the session's `next_request`.
+async fn lose_and_send(
+    circumstance: Circumstance,
+    way: &CommitStyle,
+    entry: usize,
+    prepare: impl AsyncFnOnce(&Postgres, i64),
+    next_request: &[u8],
+) -> (Vec<(u8, Vec<u8>)>, Vec<u8>) {
     let (mut first, second) = (Postgres::start().await, Postgres::start().await);
     first.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
     let cluster = Cluster::start().await;
     cluster.open(1, &first);
     cluster.until_catalog_read().await;
+    if circumstance == Circumstance::Pooled {
+        cluster.set(DatabaseOption::PoolMode(PoolMode::Transaction));
+    }
     if circumstance == Circumstance::MapBehind {
         cluster.gate(1).open(quorate_model::Epoch::new(0, 2, 0), first.socket());
     }
@@ -181,10 +200,40 @@ async fn lose_when(
     cluster.promote(2);
     cluster.open(2, &second);
     let reply = answer(&mut raw).await;
-    // The session survives.
-    send(&mut raw, &query("select 7")).await;
-    assert_eq!(tags(&answer(&mut raw).await), b"TDCZ", "{}", way.name);
-    reply
+    send(&mut raw, next_request).await;
+    (reply, tags(&answer(&mut raw).await))
+}
+
+/// JDBC prepares its COMMIT under a name in the request that first runs it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_statement_that_a_lost_commit_prepared_exists_on_the_next_primary() {
+    let insert = "insert into t select 1 from pg_advisory_xact_lock_shared(1)";
+    let run_named = [bind("named"), execute(), sync()].concat();
+    let commit = CommitStyle {
+        name: "the commit itself",
+        before: vec![query("begin"), query(insert)],
+        last: [parse("named", "commit"), run_named.clone()].concat(),
+        answer: b"12CZ",
+    };
+    let withheld = CommitStyle {
+        name: "before the commit",
+        before: vec![query("select 1")],
+        last: [parse("named", "select 7"), parse("", insert), bind(""), execute(), sync()].concat(),
+        answer: b"112CZ",
+    };
+    for (circumstance, way, entry, expected) in [
+        (Circumstance::Usual, &commit, 2, "2CZ"),
+        (Circumstance::Pooled, &commit, 1, "2CZ"),
+        (Circumstance::Lapsed, &withheld, 2, "2DCZ"),
+    ] {
+        let has_committed = async |second: &Postgres, id| {
+            consume_xids(second, id, true).await;
+            terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
+        };
+        let (reply, next) = lose_and_send(circumstance, way, entry, has_committed, &run_named).await;
+        assert_eq!(tags(&reply), way.answer, "{}", way.name);
+        assert_eq!(String::from_utf8_lossy(&next), expected, "{}, through node {entry}", way.name);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

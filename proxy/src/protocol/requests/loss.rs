@@ -6,6 +6,7 @@ use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::protocol::backend_exit::find_exit_message;
 use crate::protocol::commit_outcome::XidReply;
+use crate::protocol::prepared::StatementTexts;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LossEffect {
@@ -51,6 +52,21 @@ impl RequestTracker {
         heard.loss_with(held, said_all, said_all && is_end)
     }
 
+    /// The named statements that the requests in flight prepare if they succeed, with the types that `rest` shows.
+    pub(crate) fn statements_in_flight(&self, rest: &[u8]) -> StatementTexts {
+        if self.prepared.pending_names().next().is_none() {
+            return StatementTexts::new();
+        }
+        let mut heard = self.clone();
+        heard.read_remaining_replies(rest);
+        let names = self.prepared.pending_names();
+        names.filter_map(|name| Some((name.into(), heard.prepared.get(name)?.clone()))).collect()
+    }
+
+    pub(crate) fn add_statements(&mut self, statements: StatementTexts) {
+        statements.into_iter().for_each(|(name, statement)| self.prepared.insert(name, statement));
+    }
+
     /// Consumes replies to the proxy's queries. Returns the client's messages that preceded their end, and
     /// what was not consumed.
     fn read_remaining_replies<'a>(&mut self, mut rest: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
@@ -68,7 +84,12 @@ impl RequestTracker {
                 }
                 continue;
             }
-            if self.descriptions.on_server_message(header.tag, &message[HEADER_BYTES..]).0 {
+            let (is_hidden, description) =
+                self.descriptions.on_server_message(header.tag, &message[HEADER_BYTES..]);
+            if let Some(description) = description {
+                self.prepared.described(&description);
+            }
+            if is_hidden {
                 continue;
             }
             if self.expects_own_reply() && self.consume_own_reply(header.tag, &message[HEADER_BYTES..]) {
