@@ -79,9 +79,9 @@ impl Handler for ThrottleService {
             for view in board.views(unix_ms()) {
                 let (lane, mut used) = (&view.gate.allowance.lane, view.usage.shown);
                 used.insert(Resource::Workers, (lane.active() + lane.waiting()).into());
-                used.retain(|resource, _| {
-                    view.tenant.is_primary && (view.tenant.is_upgraded || *resource < Resource::ReplayLag)
-                });
+                if !view.tenant.is_primary {
+                    used.clear();
+                }
                 let throttle = DatabaseThrottle {
                     used,
                     own_places: lane.share(),

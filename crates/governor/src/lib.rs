@@ -34,7 +34,7 @@ use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_config::ThrottleConfig;
 use quorate_model::disk::replica_disk;
-use quorate_model::{Feature, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Term};
+use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Term};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
@@ -119,10 +119,8 @@ impl Governor {
             let readings = sensors.read().await;
             let judged = self.judged();
             let mut ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
-            if replay_lag::is_supported(&now) {
-                ruling.verdicts.extend(replay.step(unix_ms(), &judged));
-                ruling.verdicts.extend(wraparound.step(unix_ms(), &judged));
-            }
+            ruling.verdicts.extend(replay.step(unix_ms(), &judged));
+            ruling.verdicts.extend(wraparound.step(unix_ms(), &judged));
             next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
             self.board.post(ruling);
             sender.send(&now, &self.board);
@@ -132,7 +130,6 @@ impl Governor {
     /// Gives each local replica that does not sleep its objective and a watcher.
     fn follow(&mut self, map: &PartitionMap) {
         let GovernorParts { node, agent, gates, .. } = &self.parts;
-        let is_upgraded = map.supports(Feature::Budgets);
         let tenants =
             map.databases.on_node(*node).filter(|database| !database.is_asleep()).filter_map(|database| {
                 let replica = database.replicas_on(*node).max()?;
@@ -147,7 +144,6 @@ impl Governor {
                     budget: map.budget(database.server),
                     is_primary,
                     is_learner: database.learners().any(|learner| learner == replica),
-                    is_upgraded,
                     replay_limit: replay_lag::limit(map, database, replica),
                 })
             });

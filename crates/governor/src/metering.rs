@@ -3,7 +3,7 @@
 use super::board::Board;
 use quorate_clock::unix_ms;
 use quorate_model::usage::{Day, ServerUsage, UsageBatch, UsageCounter};
-use quorate_model::{Command, DatabaseId, Feature, PartitionMap, ReplicaId, ServerId};
+use quorate_model::{Command, DatabaseId, PartitionMap, ReplicaId, ServerId};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::SessionControl;
 use quorate_reconfig_agent::agent::Agent;
@@ -141,7 +141,7 @@ impl UsageMeter {
     /// Returns whether the map has all that this node has measured.
     pub async fn record(&self) -> bool {
         let mut unconfirmed = self.unconfirmed.lock().await;
-        if !self.map.last_known().supports(Feature::Budgets) || !self.confirm(&mut unconfirmed).await {
+        if !self.confirm(&mut unconfirmed).await {
             return false;
         }
         self.sample();

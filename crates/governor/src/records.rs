@@ -22,8 +22,6 @@ pub struct Tenant {
     pub is_primary: bool,
     /// A new copy, which does not vote yet.
     pub is_learner: bool,
-    /// Every node can read the verdicts of this release.
-    pub is_upgraded: bool,
     /// Of a replica that writers are slowed for: how long its backlog may take, and whether it is a new copy.
     pub replay_limit: Option<(u64, bool)>,
 }

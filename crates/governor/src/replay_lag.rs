@@ -2,7 +2,7 @@
 
 use super::records::Judged;
 use quorate_model::settings::RECOVERY_TIME;
-use quorate_model::{Database, DatabaseId, Feature, OperationKind, PartitionMap, ReplicaId};
+use quorate_model::{Database, DatabaseId, OperationKind, PartitionMap, ReplicaId};
 use quorate_throttle::{Level, Mode, Resource, Verdict};
 use std::collections::BTreeMap;
 
@@ -22,11 +22,6 @@ pub fn limit(map: &PartitionMap, database: &Database, replica: ReplicaId) -> Opt
     let recovery_ms = map.limit_setting(database, &RECOVERY_TIME)? * 1_000;
     let switches = is_voter && matches!(operation, Some(OperationKind::Switchover { .. }));
     Some((if switches { SWITCHOVER_LIMIT_MS } else { recovery_ms }, !is_voter))
-}
-
-/// A node of the previous release could not read the verdicts.
-pub fn is_supported(map: &PartitionMap) -> bool {
-    map.supports(Feature::FailoverSettings)
 }
 
 #[derive(Default)]

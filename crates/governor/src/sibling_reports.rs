@@ -4,7 +4,7 @@ use super::board::Board;
 use super::exchange;
 use super::siblings::{PrimaryUse, UseReport};
 use quorate_clock::boot_now;
-use quorate_model::{Feature, NodeId, PartitionMap, Phase, ServerId, Term};
+use quorate_model::{NodeId, PartitionMap, Phase, ServerId, Term};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_throttle::Resource;
@@ -35,7 +35,7 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
             next_whole = Instant::now() + PACE;
             let now = map.last_known();
             if !Arc::ptr_eq(&now, &known) {
-                (hosts, known) = (hosts_of(&now, board.node), now);
+                (hosts, known) = (hosts_of(&now), now);
                 // No primary reports the size of a database that sleeps.
                 let asleep = known.databases.values().filter_map(|of| {
                     Some(PrimaryUse {
@@ -102,12 +102,11 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
     }
 }
 
-/// A node of the previous release could not read the reports.
-fn hosts_of(map: &PartitionMap, here: NodeId) -> Hosts {
-    let (mut hosts, is_supported) = (Hosts::new(), map.supports(Feature::Budgets));
+fn hosts_of(map: &PartitionMap) -> Hosts {
+    let mut hosts = Hosts::new();
     for database in map.databases.values() {
         let nodes = database.replicas.values().map(|replica| replica.node);
-        hosts.entry(database.server).or_default().extend(nodes.filter(|node| is_supported || *node == here));
+        hosts.entry(database.server).or_default().extend(nodes);
     }
     hosts
 }

@@ -7,20 +7,24 @@ macro_rules! features {
     (
         replayed { $($(#[$replayed_doc:meta])* $replayed:ident: $replayed_major:literal, $replayed_minor:literal;)* }
         temporary { $($(#[$doc:meta])* $name:ident: $major:literal, $minor:literal;)* }
+        expired { $($expired:ident),* }
     ) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
             $($(#[$replayed_doc])* $replayed,)*
             $($(#[$doc])* $name,)*
+            $(#[deprecated = "every peer has this feature"] $expired,)*
         }
 
         // Like `PartitionMap::supports`, this is for other crates only.
         #[cfg(not(test))]
         impl Feature {
+            #[allow(deprecated)]
             pub fn release(self) -> Release {
                 match self {
                     $(Feature::$replayed => ReplayedFeature::$replayed.release(),)*
                     $(Feature::$name => Release { major: $major, minor: $minor },)*
+                    $(Feature::$expired => Release::PREVIOUS,)*
                 }
             }
         }
@@ -41,7 +45,7 @@ macro_rules! features {
 
         $(const _: () = assert!(
             $major == Release::CURRENT.major && $minor == Release::CURRENT.minor,
-            concat!("every peer has ", stringify!($name), ": delete the feature and its checks"),
+            concat!("every peer has ", stringify!($name), ": move it to `expired`, and delete its checks"),
         );)*
     };
 }
@@ -57,31 +61,15 @@ features! {
         /// and archives that outlast a change of credentials or their cluster.
         Repair: 0, 9;
     }
-    // These features and their checks are deleted in the next release.
+    // The checks of these features are deleted in the next release.
     temporary {
-        /// Snapshots of named sections.
-        SnapshotSections: 0, 9;
-        /// PostgreSQL's parameters for a cluster, a tier, a server or a database, and `memory`.
-        Parameters: 0, 9;
-        /// The settings of failovers and copies, slowing writers for a replica, and the options of a switchover.
-        FailoverSettings: 0, 9;
-        /// New secrets for all nodes.
-        Rotation: 0, 9;
-        /// Budgets of logical servers, and their daily usage.
-        Budgets: 0, 9;
-        /// Pairing with other clusters.
-        Regions: 0, 9;
-        /// The admin login's further rights, databases that list each other, reads and listeners that outlast a primary, and
-        /// databases with one copy.
-        Applications: 0, 9;
-        /// Databases that sleep.
-        Sleep: 0, 9;
-        /// Deployment units, and a server that is created with settings.
-        Units: 0, 9;
-        /// Tokens for the HTTP API.
-        ApiTokens: 0, 9;
-        /// Logical replication, and online imports.
-        ChangeStreams: 0, 9;
+        /// Granted logins in the map, a new region key, and access rules for the admin and HTTP ports.
+        AccessControl: 0, 10;
+    }
+    // Public names of the previous release.
+    expired {
+        SnapshotSections, Parameters, FailoverSettings, Rotation, Budgets, Regions, Applications, Sleep, Units, ApiTokens,
+        ChangeStreams
     }
 }
 
@@ -93,9 +81,9 @@ pub struct Release {
 }
 
 impl Release {
-    pub const CURRENT: Release = Release { major: 0, minor: 9 };
+    pub const CURRENT: Release = Release { major: 0, minor: 10 };
     /// The oldest release that may run beside the current one.
-    pub const PREVIOUS: Release = Release { major: 0, minor: 8 };
+    pub const PREVIOUS: Release = Release { major: 0, minor: 9 };
 
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {

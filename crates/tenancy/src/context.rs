@@ -5,8 +5,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_fleet::Observations;
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseId, Epoch, Feature, PartitionMap, SettingOwner, SqlError,
-    tenants,
+    Command, CommandResult, Database, DatabaseId, Epoch, PartitionMap, SettingOwner, SqlError, tenants,
 };
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gates, SessionControl};
@@ -44,8 +43,6 @@ pub struct SyncState {
 /// What a database gets beside the functions of release 0.8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Equipment {
-    /// See [`quorate_model::tenants::HAS_HELPERS`].
-    pub has_rights: bool,
     pub is_logical: bool,
     pub is_importing: bool,
     /// Those that an operator has allowed.
@@ -70,7 +67,6 @@ impl Signature {
             name: database.name.clone(),
             is_listed: server_database(map, database).is_some(),
             equipment: Equipment {
-                has_rights: map.supports(Feature::Applications),
                 is_logical: map.is_logical(database),
                 is_importing: map.is_importing(database.id),
                 extensions: map.allowed_extensions(SettingOwner::Database(database)),

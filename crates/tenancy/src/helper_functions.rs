@@ -27,8 +27,8 @@ pub async fn install(client: &Client, admin: &str, equipment: &Equipment) -> Res
         EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) setting \
             WHERE datname = current_database() AND setrole = 0 AND setting LIKE 'compute_query_id=%'), \
         current_database()::text";
-    let Equipment { has_rights, is_logical, is_importing, extensions } = equipment;
-    let edition = format!("{EDITION} {has_rights} {is_logical} {is_importing} {}", extensions.join(","));
+    let Equipment { is_logical, is_importing, extensions } = equipment;
+    let edition = format!("{EDITION} {is_logical} {is_importing} {}", extensions.join(","));
     let state = client.query_one(STATE, &[&edition]).await.map_err(from_driver)?;
     let (lends_roles, is_equipped, extensions): (bool, bool, Vec<String>) = (
         state.try_get(0).map_err(from_driver)?,
@@ -41,12 +41,10 @@ pub async fn install(client: &Client, admin: &str, equipment: &Equipment) -> Res
         if lends_roles {
             sql += include_str!("helper_functions/roles.sql");
         }
-        if equipment.has_rights {
-            sql += include_str!("helper_functions/slots.sql");
-            sql += include_str!("helper_functions/import.sql");
-            sql += include_str!("helper_functions/rights.sql");
-            sql += include_str!("helper_functions/catalog.sql");
-        }
+        sql += include_str!("helper_functions/slots.sql");
+        sql += include_str!("helper_functions/import.sql");
+        sql += include_str!("helper_functions/rights.sql");
+        sql += include_str!("helper_functions/catalog.sql");
         // So that DROP OWNED does not take the rights away.
         sql += "DELETE FROM pg_shdepend WHERE classid = 'pg_parameter_acl'::regclass; ";
         sql += "DELETE FROM pg_shdepend WHERE deptype = 'a' AND classid = 'pg_proc'::regclass \

@@ -245,8 +245,6 @@ async fn pass_on(
 }
 
 pub async fn allow_logins(tenancy: &Tenancy, database: DatabaseId, allows: bool) -> Result<(), SqlError> {
-    let what = "ALLOW_CONNECTIONS false";
-    tenancy.map().require((!allows).then_some(quorate_model::Feature::Applications), what)?;
     let facts = [REFUSES_LOGINS.entry(!allows)].into();
     tenancy.propose(Command::SetDatabaseFacts { database, facts }).await.map(drop)
 }

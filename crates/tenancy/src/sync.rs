@@ -99,13 +99,10 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         );
         all.extend((described.datlocprovider == "i").then(|| needs::ICU.to_owned()));
         facts.insert(NEEDS.to_owned(), Vec::from_iter(all).join(","));
-        facts.extend([HAS_HELPERS.entry(signature.equipment.has_rights)]);
+        facts.extend([HAS_HELPERS.entry(true)]);
     }
     let has_siblings = map.databases_of(database.server).nth(1).is_some();
-    // An instance of release 0.8 would take the rows of others for its own database.
-    if database.name == SERVER_DATABASE || signature.equipment.has_rights {
-        outcome.warnings.extend(listing::list(tenancy, &session.client, database, admin).await?);
-    }
+    outcome.warnings.extend(listing::list(tenancy, &session.client, database, admin).await?);
     if has_siblings {
         facts.insert(listing::LISTED.to_owned(), described.as_fact().map_err(from_json)?);
     }

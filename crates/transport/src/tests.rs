@@ -108,12 +108,12 @@ async fn a_peer_two_releases_away_is_refused_in_both_directions() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::create(dir.path()).unwrap();
     for (protocols, recorded, is_served) in [
-        (&[][..], "0.8.0", true),
-        (&[], "0.7.3", false),
+        (&[][..], "0.8.3", false),
+        (&["quorate/0.9", "quorate/0.8"], "0.9.0", true),
         // Upgraded, and not registered again yet.
-        (&["quorate/0.9", "quorate/0.8"], "0.1.0", true),
-        (&["quorate/0.10", "quorate/0.9"], "0.9.0", true),
-        (&["quorate/0.11", "quorate/0.10"], "0.9.0", false),
+        (&["quorate/0.10", "quorate/0.9"], "0.1.0", true),
+        (&["quorate/0.11", "quorate/0.10"], "0.10.0", true),
+        (&["quorate/0.12", "quorate/0.11"], "0.10.0", false),
     ] {
         let other = identity(&authority, N2, dir.path());
         other.offer(protocols).unwrap();
@@ -124,8 +124,8 @@ async fn a_peer_two_releases_away_is_refused_in_both_directions() {
         two.peers.set_address(N1, one.address.clone());
         for answer in [one.ask(N2, b"hello").await, two.ask(N1, b"hello").await] {
             assert_eq!(answer.is_ok(), is_served, "{protocols:?}, {recorded}: {answer:?}");
-            if recorded == "0.7.3" {
-                assert!(answer.unwrap_err().to_string().contains("n2 was last recorded with release 0.7"));
+            if recorded == "0.8.3" {
+                assert!(answer.unwrap_err().to_string().contains("n2 was last recorded with release 0.8"));
             }
         }
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 /// The first byte of the map's snapshots in the previous release and in this one.
-const SNAPSHOT_FORMATS: [u8; 2] = [9, 10];
+const SNAPSHOT_FORMATS: [u8; 2] = [10, 10];
 
 #[test]
 #[ignore = "make test-all"]

@@ -35,9 +35,8 @@ impl ClientSession {
         if !self.listens() {
             return false;
         }
-        let is_announced = matches!(end, StreamEnd::Released | StreamEnd::Cut)
-            && !self.shared.is_paused(&self.target)
-            && self.has_applications_feature();
+        let is_announced =
+            matches!(end, StreamEnd::Released | StreamEnd::Cut) && !self.shared.is_paused(&self.target);
         self.listening = Some(ListenerMove {
             is_announced,
             has_all: is_announced && end == StreamEnd::Released,

@@ -43,7 +43,7 @@ use context::ProxyContext;
 use pooling::PoolMember;
 use primary_watcher::ClientError;
 use quorate_clock::boot_now;
-use quorate_model::{Feature, SqlError};
+use quorate_model::SqlError;
 use quorate_throttle::Permit;
 use registry::Registration;
 use restore::{RestoreError, restore};
@@ -357,13 +357,9 @@ impl ClientSession {
         next
     }
 
-    fn has_applications_feature(&self) -> bool {
-        self.shared.map.borrow().supports(Feature::Applications)
-    }
-
     /// With what the gate must know of a session that has had another backend.
     fn parameters_for_move(&self) -> Vec<(String, String)> {
-        let has_pid = self.member.is_none() && self.has_applications_feature();
+        let has_pid = self.member.is_none();
         let pid = has_pid.then(|| (LOGIN_PID.to_owned(), self.key.pid.to_string()));
         let listens = self.is_announced().then(|| (LISTENS.to_owned(), String::new()));
         self.parameters.iter().cloned().chain(pid).chain(listens).collect()

@@ -17,9 +17,6 @@ impl ClientSession {
         LostReads { texts, messages }: LostReads,
         why: &str,
     ) -> Option<Flow> {
-        if !self.has_applications_feature() {
-            return None;
-        }
         if !texts.is_empty() {
             let (database, slot) = (self.target.database, Arc::clone(&self.relay.handle));
             let _waits = slot.waiting();
@@ -66,9 +63,7 @@ impl ClientSession {
     /// The client has sent Terminate and left. Writes still run, as on PostgreSQL.
     pub(super) async fn drop_unattended_reads(&mut self) -> Flow {
         let (database, primary) = (self.target.database, self.shared.primary(self.target.database));
-        let Some((texts, primary)) =
-            self.relay.pending_reads().zip(primary).filter(|_| self.has_applications_feature())
-        else {
+        let Some((texts, primary)) = self.relay.pending_reads().zip(primary) else {
             return Flow::Continue;
         };
         let answer = self

@@ -6,7 +6,7 @@ use super::ownership::held_for;
 use super::progress::TermProgress;
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
-    Database, DatabaseChange, Feature, NodeId, Operation, OperationState, OperationStep, RunState, Wraparound,
+    Database, DatabaseChange, NodeId, Operation, OperationState, OperationStep, RunState, Wraparound,
 };
 
 /// How long a switchover that was taken over waits for its target to follow again, milliseconds.
@@ -29,9 +29,8 @@ pub(super) fn may_abort(view: &ClusterView<'_>, operation: &Operation) -> bool {
 }
 
 /// Records what the switchover waits for.
-fn wait(view: &ClusterView<'_>, operation: &Operation, what: String) -> Option<Vec<Decision>> {
-    let operation = Some(operation).filter(|_| view.map.supports(Feature::FailoverSettings));
-    record_step(operation, OperationStep::Waiting(what)).map(|step| vec![step])
+fn wait(operation: &Operation, what: String) -> Option<Vec<Decision>> {
+    record_step(Some(operation), OperationStep::Waiting(what)).map(|step| vec![step])
 }
 
 /// `None` lets normal maintenance run.
@@ -103,11 +102,11 @@ pub(super) fn next_step(
     }
     // Clients go on during the next steps, and so does maintenance.
     if view.lags(target) {
-        return wait(view, operation, format!("waiting for {target} to replay its WAL"));
+        return wait(operation, format!("waiting for {target} to replay its WAL"));
     }
     let slots = view.report(primary).and_then(|report| report.details.slots.as_ref());
     if view.lacks_anchor(target) && slots.is_none_or(|all| all.slots.iter().any(|slot| slot.lost.is_none())) {
-        return wait(view, operation, format!("waiting for {target} to get the logical slots"));
+        return wait(operation, format!("waiting for {target} to get the logical slots"));
     }
     let is_checked =
         progress.no_long_transaction_ms.is_some_and(|at_ms| view.now_ms < at_ms + CHECK_LASTS_MS);
@@ -119,8 +118,7 @@ pub(super) fn next_step(
         }
         let check = OrderAction::CheckTransactions { limit_ms: view.timers.drain };
         let waits = || {
-            wait(view, operation, "waiting for long transactions to end".to_owned())
-                .filter(|_| refusal.is_some())
+            wait(operation, "waiting for long transactions to end".to_owned()).filter(|_| refusal.is_some())
         };
         return order(view, database, progress, primary, check).map(|order| vec![order]).or_else(waits);
     }

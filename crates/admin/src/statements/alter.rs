@@ -16,8 +16,7 @@ use quorate_model::settings::{
 };
 use quorate_model::tenants::extensions::PRELOADED;
 use quorate_model::{
-    Command, CommandError, DatabaseName, Facts, Feature, PartitionMap, SettingOwner, SqlError, lookup,
-    setting_values,
+    Command, CommandError, DatabaseName, Facts, PartitionMap, SettingOwner, SqlError, lookup, setting_values,
 };
 use std::sync::Arc;
 
@@ -148,16 +147,9 @@ pub fn check_combinable(scope: SettingScope, changes: &SettingChanges) -> Result
     Err(SqlError::syntax(format!("{} needs an ALTER statement of its own", setting.name)))
 }
 
-pub fn check_features(
-    map: &PartitionMap,
-    scope: SettingScope,
-    changes: &SettingChanges,
-) -> Result<(), SqlError> {
-    changes.iter().filter(|(_, value)| value.is_some()).try_for_each(|(setting, _)| {
-        // The previous release has these for the cluster only.
-        let is_new = setting.group == SettingGroup::Postgres && scope != SettingScope::Cluster;
-        map.require(setting.feature.or(is_new.then_some(Feature::Parameters)), setting.name)
-    })
+pub fn check_features(map: &PartitionMap, changes: &SettingChanges) -> Result<(), SqlError> {
+    let mut assigned = changes.iter().filter(|(_, value)| value.is_some());
+    assigned.try_for_each(|(setting, _)| map.require(setting.feature, setting.name))
 }
 
 /// Settings and parameters, under the names by which they are stored.
@@ -179,9 +171,8 @@ impl AdminStatement for AlterSettings {
         let (before, AlterSettings { owner: name, changes, parameters, is_all }) =
             (session.current_map().await?, self);
         let owner = name.find(&before)?;
-        super::parameters::check(session, &before, owner.scope(), parameters, &before.own_parameters(owner))
-            .await?;
-        check_features(&before, owner.scope(), changes)?;
+        super::parameters::check(session, owner.scope(), parameters, &before.own_parameters(owner)).await?;
+        check_features(&before, changes)?;
         archive_settings::check_changes(session, &before, changes).await?;
         super::geo::check_changes(session, &before, owner, changes).await?;
         super::offers::check_changes(session, &before, owner, changes).await?;

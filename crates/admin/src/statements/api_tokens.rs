@@ -9,16 +9,15 @@ use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::parse_validity;
 use quorate_model::access::ApiToken;
-use quorate_model::{AccessCommand, Command, Extensible, Feature, OperatorRole, SqlError};
+use quorate_model::{AccessCommand, Command, Extensible, OperatorRole, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 
-const PERMISSION: Permission = Permission { feature: Some(Feature::ApiTokens), ..Permission::ADMIN };
 const NAME: &str = "the name of a token";
 
 pub const CREATE: StatementSpec = StatementSpec {
     words: &["CREATE", "API", "TOKEN"],
-    permission: PERMISSION,
+    permission: Permission::ADMIN,
     syntax: "CREATE API TOKEN name ROLE viewer | operator | admin [VALID '90d' | 'forever']",
     help: "makes a token for the HTTP API of every node, by default for 90 days",
     example: "CREATE API TOKEN deploy ROLE operator VALID '30d'",
@@ -48,7 +47,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 
 pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "API", "TOKEN"],
-    permission: PERMISSION,
+    permission: Permission::ADMIN,
     syntax: "DROP API TOKEN name",
     help: "revokes an API token",
     example: "DROP API TOKEN deploy",

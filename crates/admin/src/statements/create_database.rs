@@ -49,15 +49,9 @@ impl AdminStatement for CreateDatabase {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, values) = (session.fresh_map().await, stored(&self.settings, &self.parameters));
-        super::parameters::check(
-            session,
-            &map,
-            SettingScope::Database,
-            &self.parameters,
-            &Default::default(),
-        )
-        .await?;
-        check_features(&map, SettingScope::Database, &self.settings)?;
+        super::parameters::check(session, SettingScope::Database, &self.parameters, &Default::default())
+            .await?;
+        check_features(&map, &self.settings)?;
         let placed = if lookup::is_repeated(&map, self.key.as_ref()) {
             Placement::default()
         } else {

@@ -19,13 +19,10 @@ use quorate_model::regions::servers::{GeoServer, IS_DRILL, OFF};
 use quorate_model::settings::GEO;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
 use quorate_model::{
-    Command, CommandError, DatabaseName, Facts, Feature, PartitionMap, Server, SettingOwner, SqlError,
-    lookup, objective,
+    Command, CommandError, DatabaseName, Facts, PartitionMap, Server, SettingOwner, SqlError, lookup,
+    objective,
 };
 use std::sync::Arc;
-
-const OPERATOR: Permission = Permission { feature: Some(Feature::Regions), ..Permission::OPERATOR };
-const ADMIN: Permission = Permission { feature: Some(Feature::Regions), ..Permission::ADMIN };
 
 pub const SHOW: StatementSpec = show!(
     "GEO",
@@ -37,7 +34,7 @@ pub const SHOW: StatementSpec = show!(
 
 pub const SWITCH_SERVER: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "SERVER"],
-    permission: OPERATOR,
+    permission: Permission::OPERATOR,
     syntax: "SWITCHOVER SERVER s [TO REGION r] [CHECK]",
     help: "in the region that owns the server: makes the other one its owner, without losing a commit. CHECK only tells what is in the way",
     example: "SWITCHOVER SERVER shop TO REGION west",
@@ -56,7 +53,7 @@ pub const SWITCH_SERVER: StatementSpec = StatementSpec {
 
 pub const SWITCH_REGION: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "REGION"],
-    permission: OPERATOR,
+    permission: Permission::OPERATOR,
     syntax: "SWITCHOVER REGION TO r [CHECK]",
     help: "the same for all servers of this region that r follows. None begins unless all can",
     example: "SWITCHOVER REGION TO west",
@@ -69,7 +66,7 @@ pub const SWITCH_REGION: StatementSpec = StatementSpec {
 
 pub const FORCE: StatementSpec = StatementSpec {
     words: &["FORCE", "FAILOVER"],
-    permission: ADMIN,
+    permission: Permission::ADMIN,
     syntax: "FORCE FAILOVER SERVER s ACCEPT DATA LOSS; FORCE FAILOVER REGION r ACCEPT DATA LOSS",
     help: "in the region that is left: makes it the owner of a server, or of all that it shares with the lost region r. \
         Commits that have not arrived are lost",
@@ -89,7 +86,7 @@ pub const FORCE: StatementSpec = StatementSpec {
 
 pub const DRILL: StatementSpec = StatementSpec {
     words: &["DRILL", "DATABASE"],
-    permission: OPERATOR,
+    permission: Permission::OPERATOR,
     syntax: "DRILL DATABASE s.d [AS name]",
     help: "in the following region: opens what its copy holds now as a database of its own, named d_drill. DROP DATABASE ends the drill",
     example: "DRILL DATABASE shop.app",

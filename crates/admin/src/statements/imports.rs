@@ -13,8 +13,7 @@ use quorate_model::needs::{self, NEEDS};
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::tenants::{BY_TENANT, CREATION_OPTIONS, IS_NEW, OPTION_PREFIX};
 use quorate_model::{
-    Command, Database, DatabaseName, Event, EventKind, Facts, Feature, PartitionMap, SqlError, TenantCommand,
-    lookup,
+    Command, Database, DatabaseName, Event, EventKind, Facts, PartitionMap, SqlError, TenantCommand, lookup,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -166,7 +165,6 @@ impl AdminStatement for CreateImport {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, DatabaseName { server, database: name }) =
             (session.current_map().await?, self.name.clone());
-        map.require(Some(Feature::ChangeStreams), "an online import")?;
         lookup::server(&map, &server)?;
         let like = self
             .like
@@ -230,7 +228,6 @@ impl AdminStatement for PrepareCutover {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
-        map.require(Some(Feature::ChangeStreams), "a cutover")?;
         let database = lookup::database(&map, &self.name)?;
         let until_ms = session.context.now_ms() + self.freeze_s.unwrap_or(0) * 1_000;
         session
@@ -268,7 +265,6 @@ struct EndCutover {
 impl AdminStatement for EndCutover {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
-        map.require(Some(Feature::ChangeStreams), "a cutover")?;
         let database = lookup::database(&map, &self.name)?;
         let Some(attempt) = self.attempt else {
             return session

@@ -8,7 +8,7 @@ use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Operator;
-use quorate_model::{AccessCommand, Command, Feature, OperatorRole, SqlError};
+use quorate_model::{AccessCommand, Command, OperatorRole, SqlError};
 use std::sync::Arc;
 
 const NAME: &str = "the name of an operator";
@@ -84,7 +84,6 @@ impl AdminStatement for OperatorChange {
                 return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
                     .hint("Only its password can be changed."));
             };
-            map.require(Some(Feature::Rotation), "this statement")?;
             session.context.rotate(Rotation::AdminPassword(password.for_file()?), &session.notices).await?;
             return Ok(StatementResult::Done("ALTER OPERATOR"));
         }

@@ -7,7 +7,7 @@ use crate::statement::StatementContext;
 use quorate_model::parameters::{ParameterChanges, ParameterValue, Parameters, digest};
 use quorate_model::settings::SettingScope;
 use quorate_model::suggest::closest;
-use quorate_model::{ClusterSetting, Database, Feature, PartitionMap, ReplicaId, SettingOwner, SqlError};
+use quorate_model::{ClusterSetting, Database, PartitionMap, ReplicaId, SettingOwner, SqlError};
 use quorate_reconfig_agent::decide::rollout::{CapacityReport, CapacityReports, RolloutStep, step_of};
 use quorate_reconfig_agent::instance::ParameterFault;
 use std::collections::BTreeSet;
@@ -36,7 +36,6 @@ const COLUMNS: &[Column] = &[
 /// Has PostgreSQL check the names and the values. `own` are those that are set now, which can always be reset.
 pub async fn check(
     session: &StatementContext,
-    map: &PartitionMap,
     scope: SettingScope,
     changes: &ParameterChanges,
     own: &Parameters,
@@ -69,7 +68,7 @@ pub async fn check(
             _ => {}
         }
     }
-    values.keys().try_for_each(|name| map.require(Some(Feature::Parameters), name))
+    Ok(())
 }
 
 /// The state of a change that is not applied yet, and what it does.

@@ -9,7 +9,7 @@ use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, JoinToken, REGION_PREFIX, parse_validity};
 use quorate_geo::RegionProbe;
 use quorate_model::regions::{Region, RegionCommand};
-use quorate_model::{Command, Feature, SqlError};
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl AdminStatement for InviteRegion {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        session.current_map().await?.require(Some(Feature::Regions), "CREATE REGION")?;
+        session.current_map().await?;
         let expires_ms = self.valid.map(|valid| session.context.now_ms() + valid.as_millis() as u64);
         let token = session.geo()?.invite(&self.name, session.context.generate_token(), expires_ms).await?;
         session
@@ -105,7 +105,7 @@ impl std::fmt::Debug for PairRegion {
 
 impl AdminStatement for PairRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        session.current_map().await?.require(Some(Feature::Regions), "CREATE REGION")?;
+        session.current_map().await?;
         session.geo()?.pair(&self.name, &self.token).await?;
         Ok(StatementResult::Done("CREATE REGION"))
     }
@@ -117,7 +117,6 @@ struct DropRegion(String);
 impl AdminStatement for DropRegion {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
-        map.require(Some(Feature::Regions), "DROP REGION")?;
         if let Some((server, _)) = map.geo_servers().find(|(_, geo)| geo.region == self.0 && !geo.follows())
             && matches!(session.geo()?.probe().await.get(&self.0), Some(RegionProbe::Connected { .. }))
         {

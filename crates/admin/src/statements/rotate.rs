@@ -5,14 +5,12 @@ use crate::context::Rotation;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Feature, SqlError};
+use quorate_model::SqlError;
 use std::sync::Arc;
-
-const PERMISSION: Permission = Permission { feature: Some(Feature::Rotation), ..Permission::ADMIN };
 
 pub const CLUSTER_KEY: StatementSpec = StatementSpec {
     words: &["ROTATE", "CLUSTER", "KEY"],
-    permission: PERMISSION,
+    permission: Permission::ADMIN,
     syntax: "ROTATE CLUSTER KEY",
     help: "gives all nodes a new cluster key, and encrypted archives new keys. Every node must be up",
     example: "ROTATE CLUSTER KEY",
@@ -21,7 +19,7 @@ pub const CLUSTER_KEY: StatementSpec = StatementSpec {
 
 pub const CA: StatementSpec = StatementSpec {
     words: &["ROTATE", "CA"],
-    permission: PERMISSION,
+    permission: Permission::ADMIN,
     syntax: "ROTATE CA [PREPARE]",
     help: "gives all nodes a new CA, keys and certificates, and revokes the join tokens. Every node must be up; PREPARE: only \
         makes the CA, so that clients can trust it first",
@@ -36,6 +34,7 @@ struct RotateKey;
 
 impl AdminStatement for RotateKey {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        session.current_map().await?;
         session.context.rotate(Rotation::ClusterKey, &session.notices).await?;
         Ok(StatementResult::Done("ROTATE"))
     }
@@ -52,6 +51,7 @@ impl AdminStatement for RotateCa {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        session.current_map().await?;
         let rotation = Rotation::Ca { only_prepares: self.only_prepares };
         let certificate = session.context.rotate(rotation, &session.notices).await?;
         Ok(StatementResult::Rows { tag: "ROTATE", columns: CA_COLUMNS, rows: vec![vec![certificate.into()]] })

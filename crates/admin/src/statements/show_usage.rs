@@ -8,7 +8,7 @@ use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::availability::Month;
 use quorate_model::usage::{DAYS_KEPT, Day, ServerUsage, UsageCounter};
-use quorate_model::{Feature, ServerId, SqlError, lookup};
+use quorate_model::{ServerId, SqlError, lookup};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -68,7 +68,6 @@ impl AdminStatement for ShowUsage {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        session.context.map().require(Some(Feature::Budgets), "SHOW USAGE")?;
         let (missing, now_ms) = (session.context.record_usage().await, session.context.now_ms());
         let (map, month) = (session.fresh_map().await, self.month.unwrap_or(Month::of(now_ms)));
         if !missing.is_empty() {

@@ -5,18 +5,17 @@ use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
-use quorate_model::{Command, Database, DatabaseName, Feature, Phase, SqlError, lookup};
+use quorate_model::{Command, Database, DatabaseName, Phase, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const PERMISSION: Permission = Permission { feature: Some(Feature::Sleep), ..Permission::OPERATOR };
 const PATIENCE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(200);
 
 pub const SLEEP: StatementSpec = StatementSpec {
     words: &["SLEEP", "DATABASE"],
-    permission: PERMISSION,
+    permission: Permission::OPERATOR,
     syntax: "SLEEP DATABASE s.d",
     help: "stops an idle database's processes now, or tells what keeps it awake. Its clients stay connected",
     example: "SLEEP DATABASE shop.app",
@@ -25,7 +24,7 @@ pub const SLEEP: StatementSpec = StatementSpec {
 
 pub const WAKE: StatementSpec = StatementSpec {
     words: &["WAKE", "DATABASE"],
-    permission: PERMISSION,
+    permission: Permission::OPERATOR,
     syntax: "WAKE DATABASE s.d",
     help: "opens a database that sleeps, as its next client would",
     example: "WAKE DATABASE shop.app",

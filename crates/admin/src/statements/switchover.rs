@@ -8,8 +8,8 @@ use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use crate::unlogged;
 use quorate_fleet::Objection;
 use quorate_model::{
-    Command, Database, DatabaseName, Extensible, Feature, PartitionMap, SettingOwner, SqlError,
-    SwitchoverOptions, Term, Unit, Wraparound, lookup,
+    Command, Database, DatabaseName, Extensible, PartitionMap, SettingOwner, SqlError, SwitchoverOptions,
+    Term, Unit, Wraparound, lookup,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +135,6 @@ impl AdminStatement for Switchover {
         let command = if options == Extensible::default() {
             Command::BeginSwitchover { database, to, now_ms }
         } else {
-            map.require(Some(Feature::FailoverSettings), "WAIT or NO ABORT")?;
             Command::BeginPatientSwitchover { database, to, options, now_ms }
         };
         if !lookup::is_repeated(&map, self.key.as_ref()) {

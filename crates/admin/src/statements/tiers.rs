@@ -52,9 +52,8 @@ struct CreateTier {
 impl AdminStatement for CreateTier {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
-        super::parameters::check(session, &map, SettingScope::Tier, &self.parameters, &Default::default())
-            .await?;
-        check_features(&map, SettingScope::Tier, &self.values)?;
+        super::parameters::check(session, SettingScope::Tier, &self.parameters, &Default::default()).await?;
+        check_features(&map, &self.values)?;
         let like = self.like.clone().map(OwnerName::Tier);
         let like = like.as_ref().map(|name| name.find(&map)).transpose()?;
         let copy = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(like?, setting)?));

@@ -69,7 +69,7 @@ impl SessionWatch {
             }
         });
 
-        let Tenant { objective, budget, server, is_upgraded, .. } = round.tenant;
+        let Tenant { objective, budget, server, .. } = round.tenant;
         let of_server = |sizes: fn(&Usage) -> &BTreeMap<u32, u64>| {
             let all = watched
                 .board
@@ -86,7 +86,7 @@ impl SessionWatch {
                 0,
             ));
         }
-        if let Some(limit) = objective.get(Term::TempFiles).filter(|_| is_upgraded) {
+        if let Some(limit) = objective.get(Term::TempFiles) {
             if let Some(storage) = objective.get(Term::Storage) {
                 over.extend(largest_beyond(
                     Vec::from_iter(temp.clone()),

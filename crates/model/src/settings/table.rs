@@ -52,7 +52,7 @@ settings! {
     OUTCOMES "outcomes": Choice(&["tracked", "untracked"]) = "tracked", DATABASE, Sessions;
 
     /// Whether a session that may have missed a notification in a failover gets a warning, or is ended.
-    MISSED_NOTIFICATIONS "missed_notifications": Choice(&["warn", "disconnect"]) = "warn", INHERITED, Sessions, needs Applications;
+    MISSED_NOTIFICATIONS "missed_notifications": Choice(&["warn", "disconnect"]) = "warn", INHERITED, Sessions;
 
     /// The addresses that clients may connect from.
     ALLOW "allow": Networks = "all", SERVER, Access;
@@ -65,7 +65,7 @@ settings! {
     /// The server's admin login may create databases until it has this many.
     MAX_DATABASES "max_databases": Integer(0, u32::MAX) = "32", SERVER, Access;
     /// Further extensions that the tenant may create, of those that need a superuser.
-    EXTENSIONS "extensions": Names = "", &[Server, Database], Access, needs Applications;
+    EXTENSIONS "extensions": Names = "", &[Server, Database], Access;
 
     // PostgreSQL's ranges, less the values that leave too little for the daemon's sessions, standbys and base backups.
     /// Connections of each instance, 12 of which are reserved for the daemon.
@@ -87,7 +87,7 @@ settings! {
     /// CPUs that its sessions use at most.
     CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits;
     /// Memory for each replica. It sizes PostgreSQL's caches, and is reserved on the replica's node.
-    MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits, needs Parameters;
+    MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits;
     /// Memory of one session, with its parallel queries.
     SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
     // PostgreSQL counts them in a signed 32-bit number of kB.
@@ -113,41 +113,41 @@ settings! {
     TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits;
 
     /// CPUs that the sessions of all its databases use at most, on each node.
-    BUDGET_CPU_MAX "budget_cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_CPU_MAX "budget_cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", SERVER, Budget;
     /// Memory of the sessions of all its databases, on each node.
-    BUDGET_MEMORY "budget_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_MEMORY "budget_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", SERVER, Budget;
     /// Their temporary files, on each node. Until it is set, budget_storage is the limit.
-    BUDGET_TEMP_FILES "budget_temp_files": Quantity(Bytes, MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_TEMP_FILES "budget_temp_files": Quantity(Bytes, MB, 1 << 50) = "unlimited", SERVER, Budget;
     /// Client connections to all its databases.
-    BUDGET_SESSIONS "budget_sessions": Quantity(Count, 1, 1_000_000) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_SESSIONS "budget_sessions": Quantity(Count, 1, 1_000_000) = "unlimited", SERVER, Budget;
     /// The total size at which all its databases become read-only.
-    BUDGET_STORAGE "budget_storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_STORAGE "budget_storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", SERVER, Budget;
     /// WAL that all its databases write.
-    BUDGET_LOG_RATE "budget_log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", SERVER, Budget, needs Budgets;
+    BUDGET_LOG_RATE "budget_log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", SERVER, Budget;
 
     /// The copies that a new database gets. One is for development only: it has no failover, and is lost with its disk.
-    COPIES "copies": Choice(&["3", "1"]) = "3", CLUSTER, Replication, needs Applications;
+    COPIES "copies": Choice(&["3", "1"]) = "3", CLUSTER, Replication;
     /// Whether a lost primary is replaced. While suspended, the database waits for its primary to return.
-    FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication, needs FailoverSettings;
+    FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication;
     /// Writers are slowed so that each secondary can replay its WAL within this time.
-    RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication, needs FailoverSettings;
+    RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication;
     /// How often all pages of all replicas are read and checked.
     SCRUB_INTERVAL "scrub_interval": Seconds(0, 366 * 86_400) = "604800", INHERITED, Replication, needs Repair;
     /// How fast each node reads for scrubs.
     SCRUB_RATE "scrub_rate": Quantity(BytesPerSecond, MB, 1 << 34) = "20971520", CLUSTER, Replication, needs Repair;
     // The range of pg_basebackup's --max-rate.
     /// How fast a new replica copies the data files. The default does not slow a restore; a rate that is set does.
-    COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication, needs FailoverSettings;
+    COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication;
 
     /// Whether clients can use logical replication. A change restarts the replicas, with a switchover.
-    LOGICAL "logical": Choice(&["off", "on"]) = "off", DATABASE, Replication, needs ChangeStreams;
+    LOGICAL "logical": Choice(&["off", "on"]) = "off", DATABASE, Replication;
     /// A logical slot that retains more WAL is lost. So is one that retains three quarters of what a replica has room for.
-    SLOT_RETENTION "slot_retention": Quantity(Bytes, 32 * MB, 1 << 50) = "unlimited", INHERITED, Replication, needs ChangeStreams;
+    SLOT_RETENTION "slot_retention": Quantity(Bytes, 32 * MB, 1 << 50) = "unlimited", INHERITED, Replication;
 
     /// The paired region that keeps copies of the server. A database can turn its own copies off.
-    GEO "geo": RegionName = "off", &[Server, Database], Replication, needs Regions;
+    GEO "geo": RegionName = "off", &[Server, Database], Replication;
     /// The other region's archive, as this one reaches it. Otherwise its own archive is tried, and then the link.
-    GEO_ARCHIVE "geo_archive": ArchiveAddress = "none", CLUSTER, Replication, needs Regions;
+    GEO_ARCHIVE "geo_archive": ArchiveAddress = "none", CLUSTER, Replication;
 
     /// The directory or object storage for backups.
     ARCHIVE "archive": ArchiveAddress = "none", INHERITED, Backups;
@@ -188,18 +188,18 @@ settings! {
     KEEP_DROPPED_S "keep_dropped_s": Integer(0, u32::MAX) = "604800", CLUSTER, Placement;
 
     /// A database without a statement or a login for this long stops its processes. The next one wakes it.
-    SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep, needs Sleep;
+    SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep;
     /// Memory of each node for the awake replicas of such databases. They never get more than half of the node's.
-    AWAKE_MEMORY "awake_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", CLUSTER, Sleep, needs Sleep;
+    AWAKE_MEMORY "awake_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", CLUSTER, Sleep;
 
     /// The deployment unit that the server is an instance of. `quorate apply` sets this and those below.
-    UNIT "unit": Label = "", SERVER, Units, needs Units;
+    UNIT "unit": Label = "", SERVER, Units;
     /// What the instance is for.
-    UNIT_PURPOSE "unit_purpose": Label = "", SERVER, Units, needs Units;
+    UNIT_PURPOSE "unit_purpose": Label = "", SERVER, Units;
     /// The last version of the unit that was applied whole.
-    UNIT_VERSION "unit_version": Label = "", SERVER, Units, needs Units;
+    UNIT_VERSION "unit_version": Label = "", SERVER, Units;
     /// The version that is being applied.
-    UNIT_PENDING "unit_pending": Label = "", SERVER, Units, needs Units;
+    UNIT_PENDING "unit_pending": Label = "", SERVER, Units;
     /// A digest of the scripts that the database has run, so that a plan need not wake it.
-    UNIT_SCRIPTS "unit_scripts": Label = "", DATABASE, Units, needs Units;
+    UNIT_SCRIPTS "unit_scripts": Label = "", DATABASE, Units;
 }

@@ -10,7 +10,7 @@ use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::SleepOffer;
-use quorate_model::{Command, DatabaseId, Feature, GateReport, Lsn, Phase};
+use quorate_model::{Command, DatabaseId, GateReport, Lsn, Phase};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
@@ -68,8 +68,7 @@ impl Sleeper {
                 Some((gate.database(), epoch.term(), gate.uses()?))
             };
             book.observe(this.gates.all().into_iter().filter_map(idle), now_ms);
-            let due =
-                if map.supports(Feature::Sleep) { book.due(&map, now_ms, unix_ms()) } else { Vec::new() };
+            let due = book.due(&map, now_ms, unix_ms());
             attempts.retain(|id, of| {
                 let is_current = due.contains(id) && book.0.get(id) == Some(&of.spell);
                 if !is_current {

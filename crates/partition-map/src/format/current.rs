@@ -80,34 +80,6 @@ sections! {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use quorate_model::{Command, NodeId, NodeRecord};
-
-    fn register(state: &mut MapState, id: u64, version: &str) -> u8 {
-        let record = NodeRecord { version: version.to_owned(), ..NodeRecord::sample(NodeId(id)) };
-        Arc::make_mut(&mut state.map).apply(Command::RegisterNode(record)).unwrap();
-        let bytes = state.encode().unwrap();
-        assert_eq!(&MapState::decode(&bytes).unwrap(), state);
-        bytes[0]
-    }
-
-    #[test]
-    fn it_is_written_once_no_node_can_run_the_previous_release() {
-        let state = &mut MapState::default();
-        assert_eq!([register(state, 1, "0.8.0"), register(state, 2, "0.9.0")], [9, 9]);
-        let hold = state.map.hold_release().unwrap();
-        Arc::make_mut(&mut state.map).apply(hold).unwrap();
-        assert_eq!(register(state, 1, "0.9.0"), 9);
-        Arc::make_mut(&mut state.map).apply(quorate_model::upgrade::end_hold()).unwrap();
-        assert_eq!(register(state, 1, "0.9.0"), FORMAT);
-    }
-
-    #[test]
-    fn usage_is_kept_when_a_node_of_the_previous_release_registers() {
-        let state = &mut MapState::default();
-        let batch = quorate_model::usage::UsageBatch { sequence: 1, ..Default::default() };
-        Arc::make_mut(&mut state.map).apply(Command::RecordUsage(batch)).unwrap();
-        assert_eq!(register(state, 1, "0.8.0"), FORMAT);
-    }
 
     #[test]
     fn a_record_may_gain_and_lack_fields_but_no_section_is_skipped() {

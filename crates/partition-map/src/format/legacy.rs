@@ -7,45 +7,7 @@ use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
 pub(crate) const FIRST: u8 = 2;
-/// That of release 0.8, and the only one of them that is still written.
 pub(crate) const LAST: u8 = 9;
-
-pub(crate) fn encode(
-    MapState { map, recent, last_applied, membership }: &MapState,
-) -> Result<Vec<u8>, postcard::Error> {
-    // A new field must not be dropped here. If it is not empty, `MapState::encode` has to choose the current format,
-    // because a node of the previous release can still register after the upgrade has finished.
-    let PartitionMap {
-        nodes,
-        servers,
-        databases,
-        operations,
-        events,
-        last_id,
-        last_event,
-        cluster,
-        cluster_settings,
-        node_facts,
-        database_facts,
-        roster,
-        objectives,
-        fleet,
-        availability,
-        access,
-        tenants,
-        backups,
-        usage: _,
-        regions: _,
-        api_tokens: _,
-    } = map.as_ref();
-    let parts = (
-        (nodes, servers, databases, operations, events, last_id, last_event),
-        (recent, last_applied, membership),
-        (cluster, cluster_settings, node_facts, database_facts),
-        (roster, objectives, fleet, availability, access, tenants, backups),
-    );
-    postcard::to_extend(&parts, vec![LAST])
-}
 
 pub(super) fn decode(format: u8, mut bytes: &[u8]) -> Result<MapState, postcard::Error> {
     let (mut map, rest) = (PartitionMap::default(), &mut bytes);

@@ -4,18 +4,10 @@ pub(crate) mod current;
 pub(crate) mod legacy;
 
 use crate::state::MapState;
-use quorate_model::Feature;
 
 impl MapState {
-    /// In the previous release's format for as long as a node may run that release.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        let needs_sections = self.map.usage != Default::default()
-            || !self.map.regions.all.is_empty()
-            || !self.map.api_tokens.is_empty();
-        match needs_sections || !self.map.nodes.is_empty() && self.map.supports(Feature::SnapshotSections) {
-            true => current::encode(self),
-            false => legacy::encode(self),
-        }
+        current::encode(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<MapState, String> {

@@ -117,11 +117,9 @@ fn recorded_snapshots() {
         .postcard::<BTreeMap<String, quorate_model::Extensible<quorate_model::access::ApiToken>>>(
             "api tokens",
         );
-    for format in legacy::FIRST..legacy::LAST {
+    for format in legacy::FIRST..=legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }
-    records =
-        records.codec("snapshot of format 9", |snapshot| legacy::encode(&state_of(snapshot)).ok(), decoded);
     records =
         records.codec("snapshot of format 10", |snapshot| current::encode(&state_of(snapshot)).ok(), decoded);
     records.check();

@@ -27,7 +27,7 @@ const SETTLING: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct UpgradeArgs {
-    /// The version that is installed on every node, such as 0.9.0.
+    /// The version that is installed on every node, such as 0.10.0.
     #[arg(long, value_name = "VERSION", value_parser = version, required_unless_present = "postgres")]
     to: Option<String>,
     /// Instead, restart the nodes that have another minor version of PostgreSQL installed than they run, or whose
@@ -48,7 +48,7 @@ pub struct UpgradeArgs {
 
 fn version(text: &str) -> Result<String, &'static str> {
     let is_version = text.starts_with(|c: char| c.is_ascii_digit()) && text.split('.').count() >= 3;
-    is_version.then(|| text.to_owned()).ok_or("write it as quorate --version does, such as 0.9.0")
+    is_version.then(|| text.to_owned()).ok_or("write it as quorate --version does, such as 0.10.0")
 }
 
 fn time<const LEAST_S: u64>(text: &str) -> Result<Duration, String> {
