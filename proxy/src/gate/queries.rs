@@ -143,7 +143,7 @@ pub(super) fn connect_as<'a>(
         let mut config = tokio_postgres::Config::new();
         // A tenant's event triggers must not run as the superuser, nor its monitors read the daemon's statements.
         let own = if user == "quorate" {
-            "-c session_replication_role=replica -c track_activities=off"
+            "-c role=none -c session_replication_role=replica -c track_activities=off"
         } else {
             ""
         };

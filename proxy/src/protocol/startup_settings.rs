@@ -60,7 +60,7 @@ pub fn restoring(start: &SessionSettings) -> Vec<u8> {
     for (own, is_reset) in [
         (
             false,
-            "EXISTS (SELECT FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) v.name AND s.source OPERATOR(pg_catalog.<>) 'session')",
+            "EXISTS (SELECT FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name COLLATE pg_catalog.\"C\") OPERATOR(pg_catalog.=) v.name AND s.source OPERATOR(pg_catalog.<>) 'session')",
         ),
         (true, "coalesce(pg_catalog.current_setting(v.name, true), '') OPERATOR(pg_catalog.=) ''"),
     ] {

@@ -124,10 +124,12 @@ impl StateRequest {
                 parts.push(sql.concat());
             }
         };
+        // Operators are qualified too, because another role may have defined its own in the session's search path.
         part(
             has(Effects::ANY_SETTING),
-            &[b"SELECT 's', name, setting FROM pg_catalog.pg_settings WHERE source = 'session' AND name NOT IN (\
-                'synchronous_commit', 'transaction_isolation', 'transaction_read_only', 'transaction_deferrable')"],
+            &[b"SELECT 's', name, setting FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session' \
+                AND name OPERATOR(pg_catalog.<>) ALL (ARRAY[\
+                'synchronous_commit', 'transaction_isolation', 'transaction_read_only', 'transaction_deferrable'])"],
         );
         part(
             settings && !self.names.is_empty(),
@@ -140,8 +142,9 @@ impl StateRequest {
         part(
             settings && !self.resets.is_empty(),
             &[
-                b"SELECT 'd', pg_catalog.lower(name), '' FROM pg_catalog.pg_settings WHERE source <> 'session' \
-                  AND pg_catalog.lower(name) = ANY (ARRAY[",
+                b"SELECT 'd', pg_catalog.lower(name COLLATE pg_catalog.\"C\"), '' FROM pg_catalog.pg_settings \
+                  WHERE source OPERATOR(pg_catalog.<>) 'session' \
+                  AND pg_catalog.lower(name COLLATE pg_catalog.\"C\") OPERATOR(pg_catalog.=) ANY (ARRAY[",
                 &resets,
                 b"]::pg_catalog.text[])",
             ],
@@ -168,22 +171,23 @@ impl StateRequest {
             has(Effects::PREPARED),
             &[b"SELECT 'n', pg_catalog.concat(pg_catalog.chr(1), name), (SELECT pg_catalog.string_agg(coalesce((\
                 SELECT pg_catalog.format('%s.%I', typnamespace::pg_catalog.regnamespace, typname) FROM pg_catalog.pg_type \
-                WHERE oid = t::pg_catalog.oid AND pg_catalog.has_schema_privilege(typnamespace, 'USAGE')), 'unknown'), \
+                WHERE oid OPERATOR(pg_catalog.=) t::pg_catalog.oid AND pg_catalog.has_schema_privilege(typnamespace, 'USAGE')), 'unknown'), \
                 ', ' ORDER BY n) FROM pg_catalog.unnest(parameter_types) WITH ORDINALITY p(t, n)) \
-                FROM pg_catalog.pg_prepared_statements WHERE from_sql AND pg_catalog.cardinality(parameter_types) > 0"],
+                FROM pg_catalog.pg_prepared_statements WHERE from_sql AND pg_catalog.cardinality(parameter_types) OPERATOR(pg_catalog.>) 0"],
         );
         // An index lookup of the dependents of the temporary schema, which exists only after its first use.
         part(
             has(Effects::TEMPORARY),
             &[b"(SELECT 't', coalesce((pg_catalog.pg_identify_object(classid, objid, objsubid)).name, \
                 pg_catalog.pg_describe_object(classid, objid, objsubid)), '' FROM pg_catalog.pg_depend \
-                WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
-                AND refobjid = pg_catalog.pg_my_temp_schema() AND pg_catalog.pg_my_temp_schema() <> 0 LIMIT 1)"],
+                WHERE refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass \
+                AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() \
+                AND pg_catalog.pg_my_temp_schema() OPERATOR(pg_catalog.<>) 0 LIMIT 1)"],
         );
         part(
             has(Effects::LOCK),
             &[b"(SELECT 'k', pg_catalog.concat_ws(', ', classid, objid), '' FROM pg_catalog.pg_locks \
-                WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid() LIMIT 1)"],
+                WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() LIMIT 1)"],
         );
         part(
             has(Effects::CURSOR),

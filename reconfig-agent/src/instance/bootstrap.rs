@@ -325,7 +325,6 @@ async fn take_over_copy(
     let (former, oid) = (found.get::<String>(0)?, found.get::<u32>(1)?);
     // They had not committed when the copy was made, and their coordinator knows only the template.
     let inside = SqlSession::open_in(&former, sockets, SqlPurpose::Local).await?;
-    inside.rows(WHAT, "SET ROLE NONE").await?;
     for prepared in inside.rows(WHAT, "SELECT gid FROM pg_prepared_xacts").await? {
         inside
             .rows(WHAT, &format!("ROLLBACK PREPARED {}", escape_literal(&prepared.get::<String>(0)?)))

@@ -79,7 +79,7 @@ impl Instance {
     pub async fn tenant_slot_session(&self) -> Result<SlotSession, InstanceError> {
         const NAME: &str = "SELECT datname FROM pg_database \
             WHERE datname NOT IN (current_database(), 'template0', 'template1') ORDER BY oid LIMIT 1";
-        const PLAIN: &str = "SET ROLE NONE; SET idle_session_timeout = 0; SELECT set_config('transaction_timeout', '0', false) \
+        const PLAIN: &str = "SET idle_session_timeout = 0; SELECT set_config('transaction_timeout', '0', false) \
             WHERE current_setting('transaction_timeout', true) <> '0'";
         let name: String = self.inner.sessions.row(WHAT, NAME, DEADLINE).await?.get(0)?;
         let open = SqlSession::open_in(&name, &self.inner.paths.sockets, SqlPurpose::Local);

@@ -61,6 +61,10 @@ impl Instance {
         let (programs, user, limits) = (inner.pg.installations(), inner.user.clone(), inner.limits.clone());
         let scratch = Instance::new(programs, user, inner.database, REPLICA, paths, limits);
         scratch.request_capacity(self.capacity());
+        // These workers would run a tenant's code beside the daemon's functions as they were in the backup.
+        let no_workers = [("autovacuum", "off"), ("max_logical_replication_workers", "0")];
+        scratch
+            .request_parameters(no_workers.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         Ok(scratch)
     }
 
@@ -84,7 +88,7 @@ async fn check(sockets: &Path) -> Result<usize, InstanceError> {
     const TENANT: &str = "SELECT datname, EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'), \
             (SELECT count(*) FROM quorate.reigns) \
         FROM pg_database WHERE datname NOT IN (current_database(), 'template0', 'template1') ORDER BY oid LIMIT 1";
-    const PREPARE: &str = "SET ROLE NONE; SET log_min_messages = panic; \
+    const PREPARE: &str = "SET log_min_messages = panic; \
         SELECT set_config(name, '0', false) FROM pg_show_all_settings() WHERE name LIKE '%\\_timeout' AND context = 'user'";
     const AMCHECK: &str =
         "DROP EXTENSION IF EXISTS amcheck CASCADE; CREATE EXTENSION amcheck SCHEMA pg_catalog";

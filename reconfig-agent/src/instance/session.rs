@@ -41,7 +41,7 @@ impl SqlPurpose {
             SqlPurpose::Local => "-c statement_timeout=0 -c synchronous_commit=local".to_owned(),
         };
         format!(
-            "-c search_path=pg_catalog -c idle_in_transaction_session_timeout=0 \
+            "-c search_path=pg_catalog -c role=none -c idle_in_transaction_session_timeout=0 \
              -c default_transaction_read_only=off -c local_preload_libraries= -c lock_timeout=0 {rest}"
         )
     }

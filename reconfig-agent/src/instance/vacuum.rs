@@ -43,6 +43,8 @@ impl Instance {
         for database in self.inner.sessions.rows(WHAT, DATABASES, QUICK).await? {
             let name = database.text(0).unwrap_or_default();
             let session = SqlSession::open_in(name, &self.inner.paths.sockets, SqlPurpose::Local).await?;
+            // ANALYZE fires no event trigger, and the table owner's functions that it calls must not skip triggers.
+            session.rows(WHAT, "SET session_replication_role = origin").await?;
             let gently = format!(
                 "SET vacuum_cost_delay = 2; SET client_min_messages = error; SET application_name = {ANALYZER}; SELECT pg_backend_pid()"
             );
