@@ -73,6 +73,11 @@ impl Signature {
             },
         }
     }
+
+    /// Whether the functions and their privileges are the same. Those for slots follow the roles' `REPLICATION`.
+    pub fn is_equipped_like(&self, other: &Signature) -> bool {
+        self.equipment == other.equipment && (!self.equipment.is_logical || self.roles == other.roles)
+    }
 }
 
 /// The database `postgres` of this one's server.

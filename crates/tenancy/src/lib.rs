@@ -17,6 +17,7 @@ mod helper_functions;
 mod import_relay;
 mod listing;
 mod passwords;
+mod preparation;
 pub mod purge;
 mod reconciler;
 mod requests;
@@ -36,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 /// Serves this node's primaries until `stop`. Returns what its sessions call.
 pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_proxy::ServerAgent> {
     let tenancy = Arc::new(Tenancy::new(parts));
+    preparation::register(&tenancy);
     let parts = &tenancy.parts;
     parts.peers.register(Service::Tenancy, Arc::new(service::TenancyService(tenancy.clone())));
     let runtime = tokio::runtime::Handle::current();

@@ -4,7 +4,7 @@ use crate::context::{Signature, Tenancy};
 use crate::errors::{Outcome, from_driver, from_json};
 use crate::{helper_functions, listing, passwords, roles};
 use quorate_model::needs::{self, NEEDS};
-use quorate_model::tenants::{HAS_HELPERS, HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE, unlist};
+use quorate_model::tenants::{HAS_HELPERS, HAS_KNOWN_PASSWORD, IS_NEW, unlist};
 use quorate_model::{Command, DatabaseId, Facts, PartitionMap, SqlError};
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
@@ -86,7 +86,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     }
     let mut facts = Facts::from([IS_NEW.entry(false)]);
     let is_new = map.has_flag(id, &IS_NEW);
-    let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.equipment == signature.equipment);
+    let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.is_equipped_like(&signature));
     if is_session || is_new || !is_equipped || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
         let mut all = BTreeSet::from_iter(

@@ -30,9 +30,13 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
         ensure!(former != VERSION, "the previous release is {former}");
 
         let mut calls = Vec::new();
+        let mut has_changed_releases = false;
         let stopped = upgrade::with_hooks(cluster, Duration::ZERO, async |cluster, hook, node| {
             calls.push(format!("{hook:?} {node}"));
             ledger.progress(100, GAP_LIMIT).await?;
+            if !has_changed_releases {
+                has_changed_releases = functions_stay_corrected(cluster, node).await?;
+            }
             if node == "n3" {
                 // With half of the nodes upgraded, statements, elections and replication cross releases.
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
@@ -57,6 +61,7 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
             calls == ["Restart n1", "Restart n2", "Restart n3", "Restart n4", "Rollback n4"],
             "{calls:?}"
         );
+        ensure!(has_changed_releases, "no primary went back to the previous release");
         cluster.wait_alive("n4").await?;
         expect(cluster, "SHOW NODES", "version", &[VERSION, VERSION, VERSION, &former]).await?;
         expect(cluster, "SHOW UPGRADE", "held", &[former.rsplit_once('.').context("a version")?.0; 4])
@@ -141,6 +146,31 @@ fn nodes_restart_on_an_order_and_go_back_from_a_program_that_does_not_work() {
         }
         end_load(cluster, ledger).await
     });
+}
+
+/// Moves the primary to an upgraded node, and then to one that is not. Returns false unless both kinds hold a replica.
+async fn functions_stay_corrected(cluster: &Cluster, drained: &str) -> anyhow::Result<bool> {
+    // In release 0.9 this function ran as the superuser, whoever called it.
+    const IS_DEFINER: &str = "SELECT prosecdef FROM pg_proc WHERE proname = 'pg_drop_replication_slot'";
+    let admin = cluster.admin().await?;
+    let replicas = admin.replicas().await?;
+    let holders = || replicas.iter().map(|replica| replica.node.as_str());
+    let Some(upgraded) = holders().find(|node| *node < drained) else { return Ok(false) };
+    let Some(waiting) = holders().find(|node| *node > drained) else { return Ok(false) };
+    for node in [upgraded, waiting] {
+        if cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.node != node {
+            let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {node}");
+            admin.run_operation(&order, operations::OPERATION_LIMIT).await?;
+        }
+        let session = cluster.node(node)?.app().session().await?;
+        crate::applications::expect(&session, IS_DEFINER, "f").await?;
+        // A new role makes the primary's node check the functions.
+        session.run(&format!("CREATE ROLE made_on_{node}")).await?;
+        let edition = "SELECT prosrc ~ 'Quorate, edition' FROM pg_proc WHERE proname = 'quorate_extension'";
+        crate::applications::expect(&session, edition, "t").await?;
+    }
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    Ok(true)
 }
 
 async fn interrupt_first_trial(cluster: &Cluster) -> anyhow::Result<()> {

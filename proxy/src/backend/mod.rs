@@ -124,7 +124,13 @@ pub async fn connect(
         Ok::<_, io::Error>((stream, postmaster))
     };
     let (stream, postmaster) = timeout(ATTACH_DEADLINE, connecting).await??;
-    // Overlaps with the start of the backend.
+    // Both waits overlap with the start of the backend. An operator must get in to repair a failed preparation.
+    if user != crate::config::SUPERUSER {
+        let prepared = Box::pin(pass.gate().prepare(pass.generation())).await;
+        prepared.map_err(|error| {
+            io::Error::other(format!("checking the daemon's functions: {}", error.message))
+        })?;
+    }
     pass.gate().catalog.until_read(pass.generation(), CATALOG_WAIT).await;
     if !listens {
         pass.gate().until_listeners_are_back().await;

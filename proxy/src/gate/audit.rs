@@ -46,6 +46,10 @@ pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, sto
                     Some(&(last, left)) if last == generation && left > 0 => left - 1,
                     _ => {
                         gate.audit(&name).await;
+                        // Autovacuum runs a tenant's code without any session.
+                        if let Err(error) = gate.prepare(generation).await {
+                            tracing::info!(database = %gate.database(), why = error.message, "the daemon's functions could not be checked");
+                        }
                         AUDIT_EVERY
                     }
                 };

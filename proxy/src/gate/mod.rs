@@ -20,6 +20,7 @@ mod own_sessions;
 mod password;
 mod permit;
 pub mod postmaster;
+mod preparation;
 pub mod queries;
 mod quorum_checks;
 mod registry;
@@ -41,6 +42,7 @@ use crate::session_handle::SessionHandle;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use postmaster::ProbeCache;
+use preparation::GatePreparation;
 use queries::GateQueries;
 use quorate_clock::{BootTime, boot_now};
 use quorate_model::{DatabaseId, Epoch, GateReport};
@@ -146,6 +148,7 @@ pub struct Gate {
     pub(crate) calls: Semaphore,
     pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
+    preparation: GatePreparation,
     early_read: Mutex<Option<catalog::EarlyRead>>,
     /// Of the tenant's database, which may be renamed while the gate is open.
     name: Mutex<String>,
@@ -176,6 +179,7 @@ impl Gate {
         source: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
         opened: Arc<Notify>,
         allowance: Allowance,
+        preparation: GatePreparation,
     ) -> Arc<Gate> {
         Arc::new(Gate {
             database,
@@ -206,6 +210,7 @@ impl Gate {
             calls: Semaphore::new(crate::config::MAX_GATE_CALLS),
             postmaster: ProbeCache::default(),
             catalog: Arc::default(),
+            preparation,
             early_read: Mutex::default(),
             name: Mutex::default(),
             allowance: Arc::new(allowance),

@@ -1,6 +1,7 @@
 //! The gates of this node, by database.
 
 use super::catalog::EarlyReaders;
+use super::preparation::{GatePreparation, GatePreparer};
 use super::{Gate, LocalSessions, QuorumChecks};
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch};
@@ -15,6 +16,7 @@ pub struct Gates {
     gates: Mutex<BTreeMap<DatabaseId, Arc<Gate>>>,
     evidence: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
     waker: OnceLock<Box<dyn Fn(DatabaseId) + Send + Sync>>,
+    preparer: Arc<OnceLock<GatePreparer>>,
     /// Wakes the audit when a gate opens.
     pub(super) opened: Arc<Notify>,
     early_readers: OnceLock<EarlyReaders>,
@@ -30,6 +32,7 @@ impl Gates {
             gates,
             evidence,
             waker,
+            preparer: Arc::default(),
             opened,
             early_readers,
             workers: Workers::new(quorate_clock::boot_now),
@@ -45,6 +48,11 @@ impl Gates {
     /// Later calls are ignored.
     pub fn set_waker(&self, waker: Box<dyn Fn(DatabaseId) + Send + Sync>) {
         let _ = self.waker.set(waker);
+    }
+
+    /// Later calls are ignored.
+    pub fn set_preparer(&self, preparer: GatePreparer) {
+        let _ = self.preparer.set(preparer);
     }
 
     /// Asks the map to wake a database, wherever its replicas are. The caller repeats it while that sleeps.
@@ -79,6 +87,7 @@ impl Gates {
                 Arc::clone(&self.evidence),
                 Arc::clone(&self.opened),
                 Allowance::new(&self.workers),
+                GatePreparation::new(Arc::clone(&self.preparer)),
             )
         };
         Arc::clone(self.gates.lock().entry(database).or_insert_with(new))

@@ -7,7 +7,8 @@ const FIRST: Epoch = Epoch::new(0, 1, 0);
 const SECOND: Epoch = Epoch::new(0, 2, 0);
 
 fn open_gate() -> Arc<Gate> {
-    let gate = Gate::new(DatabaseId(1), Arc::default(), Arc::default(), unlimited());
+    let gate =
+        Gate::new(DatabaseId(1), Arc::default(), Arc::default(), unlimited(), GatePreparation::default());
     gate.open(FIRST, "/a".into());
     gate
 }
@@ -120,7 +121,13 @@ impl QuorumChecks for Voters {
 #[tokio::test]
 async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
     let (source, voters) = (Arc::<OnceLock<Arc<dyn QuorumChecks>>>::default(), Arc::new(Voters::default()));
-    let gate = Gate::new(DatabaseId(1), Arc::clone(&source), Arc::default(), unlimited());
+    let gate = Gate::new(
+        DatabaseId(1),
+        Arc::clone(&source),
+        Arc::default(),
+        unlimited(),
+        GatePreparation::default(),
+    );
     gate.open(FIRST, "/a".into());
     gate.set_reads(Reads::Confirm);
     let (mut pass, _) = entered(&gate).await;
@@ -156,4 +163,21 @@ async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
 
 fn unlimited() -> Allowance {
     Allowance::new(&quorate_throttle::Workers::new(boot_now))
+}
+
+#[tokio::test]
+async fn each_generation_is_prepared_until_that_succeeds() {
+    let gates = Gates::new();
+    let gate = gates.gate(DatabaseId(1));
+    let calls = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&calls);
+    gates.set_preparer(Box::new(move |_| {
+        let is_first = counter.fetch_add(1, Ordering::SeqCst) == 0;
+        let outcome = if is_first { Err(quorate_model::SqlError::unavailable("locked")) } else { Ok(()) };
+        Box::pin(std::future::ready(outcome))
+    }));
+    for (generation, is_prepared, count) in [(1, false, 1), (1, true, 2), (1, true, 2), (2, true, 3)] {
+        assert_eq!(gate.prepare(generation).await.is_ok(), is_prepared);
+        assert_eq!(calls.load(Ordering::SeqCst), count);
+    }
 }

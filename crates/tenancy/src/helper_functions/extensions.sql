@@ -4,9 +4,12 @@ CREATE OR REPLACE FUNCTION {extension_function}(
     creates bool, extension name, place name, version text, cascades bool, caller name
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS $function$
+-- {edition}
 DECLARE
     earlier oid[] := ARRAY(SELECT oid FROM pg_extension);
-    owner oid := (SELECT oid FROM pg_roles WHERE rolname = caller AND pg_has_role(session_user, oid, 'MEMBER'));
+    -- The caller can name another role, but only gives the extension away to one that could have created it.
+    owner oid := (SELECT oid FROM pg_roles
+        WHERE rolname = caller AND has_function_privilege(oid, '{extension_function}'::regproc, 'EXECUTE'));
     fixed name := (SELECT schema FROM pg_available_extension_versions WHERE name = extension AND schema IS NOT NULL LIMIT 1);
     tenants oid := (SELECT oid FROM pg_namespace WHERE nspname = coalesce(fixed, place));
     -- Its schema is one that no tenant has written to.
@@ -15,6 +18,7 @@ DECLARE
     empty oid;
     one record;
 BEGIN
+    PERFORM information_schema.quorate_check_collation(extension);
     place := coalesce(fixed, place);
     IF (extension = ANY ('{{offered}}') AND owner IS NOT NULL) IS NOT TRUE THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for extension "%s"', extension);
@@ -96,8 +100,5 @@ BEGIN
     END IF;
 END
 $function$;
-COMMENT ON FUNCTION {extension_function} IS '{edition}';
 REVOKE ALL ON FUNCTION {extension_function} FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION {extension_function} TO {admin}, pg_database_owner;
--- It is restored after a failover, and by a dump.
-GRANT SET ON PARAMETER compute_query_id TO PUBLIC;

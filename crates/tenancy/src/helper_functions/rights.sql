@@ -1,13 +1,10 @@
 -- What the admin login has of a superuser's rights. None of these runs a tenant's code, or text, as the superuser.
-ALTER ROLE {admin} CREATEDB {replication};
-GRANT {offered_roles} TO {admin} WITH ADMIN OPTION;
-GRANT SET ON PARAMETER {offered_settings} TO {admin} WITH GRANT OPTION;
-
 DROP FUNCTION IF EXISTS information_schema.quorate_attributes(name, bool, bool);
 CREATE OR REPLACE FUNCTION information_schema.quorate_attributes(
     role name, creates_databases bool, bypasses bool, replicates bool DEFAULT NULL
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $function$
 BEGIN
+    PERFORM information_schema.quorate_check_collation(role);
     IF EXISTS (SELECT FROM pg_roles r WHERE rolname = role AND {foreign}) THEN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for role "%s"', role);
     END IF;
@@ -21,12 +18,13 @@ END $function$;
 CREATE OR REPLACE FUNCTION information_schema.quorate_lend_setting(setting text, is_given bool)
 RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $function$
 DECLARE
-    prefix text := lower(split_part(setting, '.', 1));
+    prefix text COLLATE "C" := lower(split_part(setting COLLATE "C", '.', 1));
 BEGIN
+    PERFORM information_schema.quorate_check_collation(setting);
     IF strpos(setting, '.') > 0 AND (prefix = 'pgaudit' AND prefix = ANY ('{{offered}}') OR NOT (
         prefix = ANY ('{auth_delay,auto_explain,basebackup_to_shell,basic_archive,cron,passwordcheck,plperl,pltcl,pltclu,postgis,quorate,sepgsql}')
-        OR EXISTS (SELECT FROM pg_available_extensions WHERE name = prefix)
-        OR EXISTS (SELECT FROM pg_settings WHERE starts_with(name, prefix || '.') AND context <> 'user')))
+        OR EXISTS (SELECT FROM pg_available_extensions WHERE lower(name COLLATE "C") = prefix)
+        OR EXISTS (SELECT FROM pg_settings WHERE starts_with(lower(name COLLATE "C"), prefix || '.') AND context <> 'user')))
     THEN
         EXECUTE format(CASE WHEN is_given THEN 'GRANT SET ON PARAMETER %I TO PUBLIC'
             ELSE 'REVOKE SET ON PARAMETER %I FROM PUBLIC' END, setting);
@@ -39,6 +37,7 @@ SET search_path = pg_catalog, pg_temp SET session_replication_role = replica AS 
 DECLARE
     found_one pg_publication := (SELECT p FROM pg_publication p WHERE pubname = publication);
 BEGIN
+    PERFORM information_schema.quorate_check_collation(action);
     IF found_one.oid IS NULL THEN
         RAISE undefined_object USING MESSAGE = format('publication "%s" does not exist', publication);
     ELSIF EXISTS (SELECT FROM pg_roles r WHERE (oid = found_one.pubowner OR action = 'owner' AND rolname = argument) AND {foreign}) THEN
@@ -85,6 +84,7 @@ DECLARE
     new_name name := CASE action WHEN 'create' THEN trigger WHEN 'rename' THEN argument END;
     own record;
 BEGIN
+    PERFORM information_schema.quorate_check_collation(action);
     IF action <> 'create' THEN
         handler := (SELECT evtfoid FROM pg_event_trigger WHERE evtname = trigger);
     END IF;

@@ -26,6 +26,7 @@ DECLARE
     rebuilt text := '';
     replicator oid;
 BEGIN
+    PERFORM information_schema.quorate_check_collation(statement);
     FOR token IN SELECT hit[1] FROM regexp_matches(rtrim(statement, E'; \n'), tokens, 'g') hit LOOP
         CONTINUE WHEN token ~ '^[ \t\r\n\f]';
         IF token ~ $r$^([eE]?'.|-?[0-9]|[,=.]$)$r$ THEN
