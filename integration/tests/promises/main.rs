@@ -63,6 +63,7 @@ mod strict;
 mod stuck_threads;
 mod switchover;
 mod switchover_loss;
+mod tenant_code;
 mod throttle;
 mod torn_log;
 mod units;
