@@ -3,19 +3,30 @@
 use super::lexer::{AdminToken, Lexeme};
 use quorate_model::operation::MAX_KEY;
 use quorate_model::suggest::closest;
-use quorate_model::{DatabaseName, OperationId, ReplicaId, SqlError};
+use quorate_model::{DatabaseName, OperationId, OperatorRole, ReplicaId, SqlError};
 
 pub struct TokenCursor<'a> {
     lexemes: &'a [Lexeme],
     next: usize,
     /// The position after the last token, where missing input is reported.
     end: usize,
+    /// The role that the settings read so far take.
+    role: OperatorRole,
 }
 
 impl<'a> TokenCursor<'a> {
     pub fn new(lexemes: &'a [Lexeme]) -> Self {
         let end = lexemes.last().map_or(1, |l| l.at + l.raw.chars().count().max(1));
-        TokenCursor { lexemes, next: 0, end }
+        TokenCursor { lexemes, next: 0, end, role: OperatorRole::Viewer }
+    }
+
+    /// Makes the statement take at least this role.
+    pub fn require_role(&mut self, role: OperatorRole) {
+        self.role = self.role.max(role);
+    }
+
+    pub fn required_role(&self) -> OperatorRole {
+        self.role
     }
 
     pub fn peek(&self) -> Option<&'a Lexeme> {

@@ -3,6 +3,7 @@
 use super::cursor::TokenCursor;
 use quorate_model::SqlError;
 use quorate_model::settings::fixed::fixed_because;
+use quorate_model::settings::parameter_roles::role_for_parameter;
 
 const MAX_NAME_BYTES: usize = 127;
 const MAX_VALUE_BYTES: usize = 1_024;
@@ -28,6 +29,7 @@ pub fn read(cursor: &mut TokenCursor<'_>, is_reset: bool) -> Result<(String, Opt
             .at(at)
             .hint(hint));
     }
+    cursor.require_role(role_for_parameter(&name));
     if is_reset {
         return Ok((name, None));
     }

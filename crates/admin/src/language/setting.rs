@@ -35,7 +35,7 @@ pub fn read_changes(
             if changes.iter().any(|(earlier, _)| earlier.name == setting.name) {
                 return Err(twice(setting.name));
             }
-            changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
+            changes.push((setting, read_value(cursor, setting, is_reset)?));
         } else {
             check_scope(cursor, scope)?;
             let (name, value) = super::parameter::read(cursor, is_reset)?;
@@ -66,7 +66,7 @@ pub fn read_budget(cursor: &mut TokenCursor<'_>, is_reset: bool) -> Result<Setti
         if changes.iter().any(|(earlier, _)| *earlier == setting) {
             return Err(SqlError::syntax(format!("{name} is given twice")).at(at));
         }
-        changes.push((setting, if is_reset { None } else { read_value(cursor, setting)? }));
+        changes.push((setting, read_value(cursor, setting, is_reset)?));
         if cursor.symbol(',').is_err() {
             return if is_list { cursor.symbol(')') } else { Ok(()) }.map(|()| changes);
         }
@@ -84,8 +84,16 @@ fn check_scope(cursor: &TokenCursor<'_>, scope: SettingScope) -> Result<(), SqlE
     Ok(())
 }
 
-/// `None` is `DEFAULT`.
-fn read_value(cursor: &mut TokenCursor<'_>, setting: &Setting) -> Result<Option<String>, SqlError> {
+/// The value is `None` for `RESET` and `DEFAULT`.
+fn read_value(
+    cursor: &mut TokenCursor<'_>,
+    setting: &Setting,
+    is_reset: bool,
+) -> Result<Option<String>, SqlError> {
+    cursor.require_role(setting.role);
+    if is_reset {
+        return Ok(None);
+    }
     if !cursor.accept("TO") {
         cursor.symbol('=')?;
     }

@@ -80,7 +80,8 @@ fn parse_one(
         if let Some(spec) = candidates.iter().find(|s| s.words.len() == depth) {
             let statement = (spec.parse)(&mut cursor)?;
             cursor.end()?;
-            return Ok((statement, spec.permission));
+            let role = spec.permission.role.max(cursor.required_role());
+            return Ok((statement, Permission { role, ..spec.permission }));
         }
         let word = cursor.peek_word().unwrap_or_default();
         let matching: Vec<&StatementSpec> =

@@ -18,7 +18,8 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "DATABASE"],
     permission: Permission::OPERATOR,
     syntax: "CREATE DATABASE s.d [MAJOR 18] [SET (tier = 'basic', name = value, …)] [KEY 'k']",
-    help: "creates a database with three replicas in different fault domains, on nodes with room for its objective",
+    help: "creates a database with three replicas in different fault domains, on nodes with room for its objective. Each \
+        setting takes the role that SHOW SETTINGS names",
     example: "CREATE DATABASE shop.app KEY 'deploy-42'",
     parse: |cursor| {
         let name = cursor.database()?;

@@ -8,6 +8,7 @@ use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::parameters::ParameterValue;
+use quorate_model::settings::parameter_roles::role_for_parameter;
 use quorate_model::settings::{Setting, SettingGroup};
 use quorate_model::{DatabaseName, SettingOwner, SqlError};
 use std::sync::Arc;
@@ -49,6 +50,7 @@ const COLUMNS: &[Column] = &[
     text("default", "The value if nothing sets it."),
     text("meaning", "What it decides."),
     text("source", "default, cluster, server, database, or tier and its name."),
+    text("role", "The role that may set it. An operator can do so only in `CREATE DATABASE`."),
 ];
 
 #[derive(Debug)]
@@ -80,6 +82,7 @@ impl AdminStatement for ShowSettings {
                 default.into(),
                 setting.help.into(),
                 source(value.source).into(),
+                setting.role.name().into(),
             ]
         };
         let listed =
@@ -87,7 +90,15 @@ impl AdminStatement for ShowSettings {
         let parameters = map.wanted_parameters(owner).into_iter().filter(|_| self.only.is_none());
         let of_parameter = |(name, value): (String, ParameterValue<'_>)| {
             let source = source_of(&value);
-            vec![name.into(), value.text.into(), Null, "A parameter of PostgreSQL.".into(), source.into()]
+            let role = role_for_parameter(&name).name();
+            vec![
+                name.into(),
+                value.text.into(),
+                Null,
+                "A parameter of PostgreSQL.".into(),
+                source.into(),
+                role.into(),
+            ]
         };
         let rows = listed.map(row).chain(parameters.map(of_parameter)).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })

@@ -109,7 +109,11 @@ pub const FIXED_PARAMETERS: &[(&[&str], &str)] = &[
 
 /// Why the parameter cannot be set, if so.
 pub fn fixed_because(name: &str) -> Option<&'static str> {
+    FIXED_PARAMETERS.iter().find(|(patterns, _)| matches_any(patterns, name)).map(|(_, reason)| *reason)
+}
+
+pub(super) fn matches_any(patterns: &[&str], name: &str) -> bool {
     let matches =
         |pattern: &&str| pattern.strip_suffix('*').map_or(*pattern == name, |start| name.starts_with(start));
-    FIXED_PARAMETERS.iter().find(|(patterns, _)| patterns.iter().any(matches)).map(|(_, reason)| *reason)
+    patterns.iter().any(matches)
 }

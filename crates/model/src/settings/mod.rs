@@ -1,13 +1,14 @@
 //! What operators set on the cluster, a tier, a server or a database. A new setting is one row of the table.
 
 pub mod fixed;
+pub mod parameter_roles;
 mod table;
 mod units;
 
 pub use table::*;
 pub use units::Unit;
 
-use crate::Feature;
+use crate::{Feature, OperatorRole};
 use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub struct Setting {
     pub group: SettingGroup,
     pub help: &'static str,
     pub feature: Option<Feature>,
+    /// The lowest role that may set it, in a statement that this role may run.
+    pub role: OperatorRole,
 }
 
 /// Values are stored as text. Numbers have their least and their greatest value.

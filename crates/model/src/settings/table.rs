@@ -5,7 +5,7 @@ use super::SettingGroup::*;
 use super::SettingKind::*;
 use super::SettingScope::{self, *};
 use super::Unit::{Bytes, BytesPerSecond, Cores, Count, Milliseconds};
-use crate::Feature;
+use crate::{Feature, OperatorRole};
 
 const MB: u64 = 1 << 20;
 const CENTURY_S: u64 = 100 * 366 * 86_400;
@@ -19,11 +19,11 @@ const INHERITED: &[SettingScope] = &[Cluster, Server, Database];
 const EVERYWHERE: &[SettingScope] = &[Cluster, Tier, Server, Database];
 const LIMIT: &[SettingScope] = &[Tier, Server, Database];
 
-/// A row is `CONSTANT "name": kind = "default", scopes, group;`. One that the previous release would ignore ends with
-/// `, needs Feature`.
+/// A row is `CONSTANT "name": kind = "default", scopes, group;`. It takes an admin, unless `by Operator` follows the
+/// group. One that the previous release would ignore ends with `, needs Feature`.
 macro_rules! settings {
     ($($(#[doc = $help:literal])+ $constant:ident $name:literal: $kind:ident $(($($of:expr),*))? = $default:literal,
-        $scopes:expr, $group:ident $(, needs $feature:ident)?;)*) => {
+        $scopes:expr, $group:ident $(by $role:ident)? $(, needs $feature:ident)?;)*) => {
         $($(#[doc = $help])+
         pub const $constant: Setting = Setting {
             name: $name,
@@ -33,6 +33,7 @@ macro_rules! settings {
             group: $group,
             help: concat!($($help),+).trim_ascii(),
             feature: [$(Some(Feature::$feature),)? None::<Feature>][0],
+            role: [$(OperatorRole::$role,)? OperatorRole::Admin][0],
         };)*
 
         pub const ALL: &[Setting] = &[$($constant),*];
@@ -52,7 +53,7 @@ settings! {
     OUTCOMES "outcomes": Choice(&["tracked", "untracked"]) = "tracked", DATABASE, Sessions;
 
     /// Whether a session that may have missed a notification in a failover gets a warning, or is ended.
-    MISSED_NOTIFICATIONS "missed_notifications": Choice(&["warn", "disconnect"]) = "warn", INHERITED, Sessions;
+    MISSED_NOTIFICATIONS "missed_notifications": Choice(&["warn", "disconnect"]) = "warn", INHERITED, Sessions by Operator;
 
     /// The addresses that clients may connect from.
     ALLOW "allow": Networks = "all", SERVER, Access;
@@ -69,48 +70,48 @@ settings! {
 
     // PostgreSQL's ranges, less the values that leave too little for the daemon's sessions, standbys and base backups.
     /// Connections of each instance, 12 of which are reserved for the daemon.
-    MAX_CONNECTIONS "max_connections": Integer(20, BACKENDS) = "120", EVERYWHERE, Postgres;
+    MAX_CONNECTIONS "max_connections": Integer(20, BACKENDS) = "120", EVERYWHERE, Postgres by Operator;
     /// Prepared transactions of each instance.
-    MAX_PREPARED_TRANSACTIONS "max_prepared_transactions": Integer(0, BACKENDS) = "32", EVERYWHERE, Postgres;
+    MAX_PREPARED_TRANSACTIONS "max_prepared_transactions": Integer(0, BACKENDS) = "32", EVERYWHERE, Postgres by Operator;
     /// WAL senders of each instance.
-    MAX_WAL_SENDERS "max_wal_senders": Integer(10, BACKENDS) = "16", EVERYWHERE, Postgres;
+    MAX_WAL_SENDERS "max_wal_senders": Integer(10, BACKENDS) = "16", EVERYWHERE, Postgres by Operator;
     /// Background workers of each instance.
-    MAX_WORKER_PROCESSES "max_worker_processes": Integer(0, BACKENDS) = "8", EVERYWHERE, Postgres;
+    MAX_WORKER_PROCESSES "max_worker_processes": Integer(0, BACKENDS) = "8", EVERYWHERE, Postgres by Operator;
     /// Sizes the lock table of each instance.
-    MAX_LOCKS_PER_TRANSACTION "max_locks_per_transaction": Integer(10, i32::MAX as u32) = "64", EVERYWHERE, Postgres;
+    MAX_LOCKS_PER_TRANSACTION "max_locks_per_transaction": Integer(10, i32::MAX as u32) = "64", EVERYWHERE, Postgres by Operator;
 
     // The lower limits leave enough for a session to log in and for an empty database to exist.
     /// A named set of the limits below. A database's own tier replaces the limits that it inherits.
-    TIER "tier": TierName = "", &[Server, Database], Limits;
+    TIER "tier": TierName = "", &[Server, Database], Limits by Operator;
     /// CPUs that the database gets however busy the others are.
-    CPU "cpu": Quantity(Cores, 10, 100_000) = "unlimited", LIMIT, Limits;
+    CPU "cpu": Quantity(Cores, 10, 100_000) = "unlimited", LIMIT, Limits by Operator;
     /// CPUs that its sessions use at most.
-    CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits;
+    CPU_MAX "cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", LIMIT, Limits by Operator;
     /// Memory for each replica. It sizes PostgreSQL's caches, and is reserved on the replica's node.
-    MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits;
+    MEMORY "memory": Quantity(Bytes, 64 * MB, 1 << 43) = "unlimited", LIMIT, Limits by Operator;
     /// Memory of one session, with its parallel queries.
-    SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    SESSION_MEMORY "session_memory": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits by Operator;
     // PostgreSQL counts them in a signed 32-bit number of kB.
     /// Temporary files of one session, with its parallel workers.
-    TEMP_FILES "temp_files": Quantity(Bytes, MB, (1 << 41) - MB) = "unlimited", LIMIT, Limits;
+    TEMP_FILES "temp_files": Quantity(Bytes, MB, (1 << 41) - MB) = "unlimited", LIMIT, Limits by Operator;
     /// The size at which the database becomes read-only.
-    STORAGE "storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    STORAGE "storage": Quantity(Bytes, 16 * MB, 1 << 50) = "unlimited", LIMIT, Limits by Operator;
     /// WAL written.
-    LOG_RATE "log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits;
+    LOG_RATE "log_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits by Operator;
     /// Client connections.
-    SESSIONS "sessions": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    SESSIONS "sessions": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits by Operator;
     /// Statements that run at once.
-    ACTIVE_STATEMENTS "active_statements": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    ACTIVE_STATEMENTS "active_statements": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits by Operator;
     /// Logins, with a burst of one second's worth.
-    LOGINS_PER_SECOND "logins_per_second": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits;
+    LOGINS_PER_SECOND "logins_per_second": Quantity(Count, 1, 1_000_000) = "unlimited", LIMIT, Limits by Operator;
     /// Bytes sent to its clients.
-    OUTPUT_RATE "output_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits;
+    OUTPUT_RATE "output_rate": Quantity(BytesPerSecond, 64 << 10, 1 << 40) = "unlimited", LIMIT, Limits by Operator;
     /// How long a transaction may stay open.
-    TRANSACTION_AGE "transaction_age": Quantity(Milliseconds, 1_000, 365 * 86_400_000) = "unlimited", LIMIT, Limits;
+    TRANSACTION_AGE "transaction_age": Quantity(Milliseconds, 1_000, 365 * 86_400_000) = "unlimited", LIMIT, Limits by Operator;
     /// WAL of one transaction.
-    TRANSACTION_LOG "transaction_log": Quantity(Bytes, MB, 1 << 50) = "unlimited", LIMIT, Limits;
+    TRANSACTION_LOG "transaction_log": Quantity(Bytes, MB, 1 << 50) = "unlimited", LIMIT, Limits by Operator;
     /// A session's rows in `pg_locks`.
-    TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits;
+    TRANSACTION_LOCKS "transaction_locks": Quantity(Count, 10, 1_000_000_000) = "unlimited", LIMIT, Limits by Operator;
 
     /// CPUs that the sessions of all its databases use at most, on each node.
     BUDGET_CPU_MAX "budget_cpu_max": Quantity(Cores, 100, 1_000_000) = "unlimited", SERVER, Budget;
@@ -130,19 +131,19 @@ settings! {
     /// Whether a lost primary is replaced. While suspended, the database waits for its primary to return.
     FAILOVER "failover": Choice(&["automatic", "suspended"]) = "automatic", INHERITED, Replication;
     /// Writers are slowed so that each secondary can replay its WAL within this time.
-    RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication;
+    RECOVERY_TIME "recovery_time": Seconds(0, 86_400) = "30", INHERITED, Replication by Operator;
     /// How often all pages of all replicas are read and checked.
     SCRUB_INTERVAL "scrub_interval": Seconds(0, 366 * 86_400) = "604800", INHERITED, Replication, needs Repair;
     /// How fast each node reads for scrubs.
     SCRUB_RATE "scrub_rate": Quantity(BytesPerSecond, MB, 1 << 34) = "20971520", CLUSTER, Replication, needs Repair;
     // The range of pg_basebackup's --max-rate.
     /// How fast a new replica copies the data files. The default does not slow a restore; a rate that is set does.
-    COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication;
+    COPY_RATE "copy_rate": Quantity(BytesPerSecond, 32 << 10, 1 << 30) = "104857600", INHERITED, Replication by Operator;
 
     /// Whether clients can use logical replication. A change restarts the replicas, with a switchover.
     LOGICAL "logical": Choice(&["off", "on"]) = "off", DATABASE, Replication;
     /// A logical slot that retains more WAL is lost. So is one that retains three quarters of what a replica has room for.
-    SLOT_RETENTION "slot_retention": Quantity(Bytes, 32 * MB, 1 << 50) = "unlimited", INHERITED, Replication;
+    SLOT_RETENTION "slot_retention": Quantity(Bytes, 32 * MB, 1 << 50) = "unlimited", INHERITED, Replication by Operator;
 
     /// The paired region that keeps copies of the server. A database can turn its own copies off.
     GEO "geo": RegionName = "off", &[Server, Database], Replication;
@@ -188,7 +189,7 @@ settings! {
     KEEP_DROPPED_S "keep_dropped_s": Integer(0, u32::MAX) = "604800", CLUSTER, Placement;
 
     /// A database without a statement or a login for this long stops its processes. The next one wakes it.
-    SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep;
+    SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep by Operator;
     /// Memory of each node for the awake replicas of such databases. They never get more than half of the node's.
     AWAKE_MEMORY "awake_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", CLUSTER, Sleep;
 
