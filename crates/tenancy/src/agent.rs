@@ -3,12 +3,12 @@
 use crate::context::Tenancy;
 use crate::creation::Creation;
 use crate::errors::Outcome;
+use crate::forwarding::parse_order;
 use crate::requests::{PATIENCE, TenancyRequest};
 use crate::statements::StatementRun;
 use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{DatabaseId, ServerId, SqlError};
 use quorate_proxy::route::Target;
-use quorate_proxy::sql::server::{DatabaseStatement, StatementSyntaxError};
 use quorate_proxy::{ServerAgent, ServerAnswer};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -68,11 +68,7 @@ impl ServerAgent for TenancyAgent {
 
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer {
         let working = self.run(|tenancy| async move {
-            let order = DatabaseStatement::parse(&order).map_err(|StatementSyntaxError(at)| {
-                let at = at.map_or("at end of input".to_owned(), |token| format!("at or near \"{token}\""));
-                SqlError::syntax(format!("syntax error {at}"))
-            });
-            match order
+            match parse_order(&order)
                 .and_then(|order| Ok((begin(&tenancy, by.server, Some((by.user, by.database)))?, order)))
             {
                 Ok((mut run, order)) => {

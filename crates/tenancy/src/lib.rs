@@ -13,6 +13,7 @@ mod agent;
 mod context;
 mod creation;
 mod errors;
+mod forwarding;
 mod helper_functions;
 mod import_relay;
 mod listing;

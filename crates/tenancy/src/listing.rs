@@ -228,6 +228,7 @@ async fn pass_on(
     admin: &str,
     statement: &str,
 ) -> Result<(), SqlError> {
+    crate::forwarding::check_not_importing(&tenancy.map(), database)?;
     let request = match DatabaseStatement::parse(statement) {
         Ok(DatabaseStatement::Owner { to: Some(role), .. }) => TenancyRequest::SetOwner { role },
         Ok(DatabaseStatement::AllowConnections { allows, .. }) => {

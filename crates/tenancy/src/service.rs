@@ -2,6 +2,7 @@
 
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver, from_server};
+use crate::forwarding::parse_order;
 use crate::requests::{PATIENCE, TenancyRequest};
 use crate::roles;
 use crate::sync::{SyncReason, connect, sync};
@@ -10,7 +11,7 @@ use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SqlError};
 use quorate_proxy::helpers_of;
-use quorate_proxy::sql::server::{RewriteContext, rewrite};
+use quorate_proxy::sql::server::{DatabaseStatement, RewriteContext, is_role_grant, rewrite};
 use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::Arc;
 
@@ -55,7 +56,7 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
     let name = &database.name;
     let (session, statement) = match &user {
         Some(user) => {
-            let statement = as_sent_there(statement, &map, database, user);
+            let statement = forwarded(statement, &map, database, user)?;
             (connect(tenancy, id, Some(name), Some(user)).await?.1, statement)
         }
         None => {
@@ -63,12 +64,32 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
             (connect(tenancy, id, None, None).await?.1, format!("ALTER DATABASE {name} OWNER TO {role}"))
         }
     };
+    // A statement must not run on after its caller has given up.
+    let limit = format!("SET statement_timeout = {}", PATIENCE.as_millis());
+    session.client.batch_execute(&limit).await.map_err(from_driver)?;
     // The extended protocol takes only one statement.
     session.client.execute_typed(&statement, &[]).await.map_err(from_driver)?;
     if session.was_cut_short() {
         return Err(SqlError::unavailable("the commit did not reach a second copy"));
     }
     Ok(Outcome { warnings: session.take_warnings().iter().map(from_server).collect(), error: None })
+}
+
+/// Checks the statement again, since an entry node of release 0.9 sends the tenant's whole query.
+fn forwarded(
+    statement: String,
+    map: &PartitionMap,
+    database: &Database,
+    user: &str,
+) -> Result<String, SqlError> {
+    if is_role_grant(&statement) {
+        return Ok(as_sent_there(statement, map, database, user));
+    }
+    match parse_order(&statement)? {
+        DatabaseStatement::Signal { query, .. } => Ok(query),
+        DatabaseStatement::Within(_) => Ok(as_sent_there(statement, map, database, user)),
+        _ => Err(SqlError::not_supported("this statement cannot run in another database")),
+    }
 }
 
 /// What the proxy would have made of the statement in a session of that database.

@@ -2,6 +2,7 @@
 
 use crate::context::Tenancy;
 use crate::creation::Creation;
+use crate::forwarding::check_not_importing;
 use crate::listing::{self, Description};
 use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
 use postgres_protocol::escape::escape_identifier;
@@ -107,7 +108,7 @@ impl StatementRun<'_> {
                 let database = self.find(&name).await?.id;
                 self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement: query }).await?;
                 self.warnings.push(SqlError::notice(format!(
-                    "the query has also run in database \"{name}\", whose rows are not shown"
+                    "the signal has also gone to the matching sessions of database \"{name}\", whose rows are not shown"
                 )));
                 return Ok(());
             }
@@ -178,10 +179,14 @@ impl StatementRun<'_> {
 
     /// Waits only briefly for a creation: a drop whose client has given up must not strike much later.
     async fn find(&self, name: &str) -> Result<Database, SqlError> {
-        timeout(2 * PATIENCE, self.find_when_settled(name)).await.unwrap_or_else(|_| {
+        let database = timeout(2 * PATIENCE, self.find_when_settled(name)).await.unwrap_or_else(|_| {
             Err(SqlError::in_use(format!("database \"{name}\" is being created or dropped"))
                 .hint("Try again later."))
-        })
+        })?;
+        if Some(database.id) != self.database {
+            check_not_importing(&self.tenancy.map(), database.id)?;
+        }
+        Ok(database)
     }
 
     /// Waits for a creation or a drop that has begun.

@@ -8,15 +8,17 @@ mod order;
 mod pieces;
 mod rewrite;
 mod rights;
+mod signal;
 mod terms;
 mod values;
 
-pub use order::{DatabaseStatement, StatementSyntaxError, is_true};
+pub use order::{DatabaseStatement, StatementSyntaxError, is_role_grant, is_true};
 pub use rewrite::{
     BY_ITSELF, EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext, ServerRewrite,
     TRUSTED_EXTENSIONS, is_rewritten_drop, keep_quorum, may_concern_server, rewrite,
 };
 
+pub use signal::is_query;
 pub use terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
 pub use values::{identifier, literal, setting_value};
 

@@ -3,6 +3,7 @@
 //! A text that is sent again after a failover is rewritten twice, which must not change its meaning.
 
 use super::pieces::{Piece, PieceCursor, span};
+use super::signal::SIGNALS;
 use super::terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
 use super::values::literal;
 use crate::guard::GuardToken;
@@ -10,8 +11,6 @@ use std::ops::Range;
 
 /// Text for a range of the original, which may be empty.
 type Edit = (Range<usize>, String);
-
-const SIGNALS: &str = "pg_cancel_backend|pg_terminate_backend";
 
 /// `None` if the statement stays as it is.
 pub fn rewrite(
@@ -122,7 +121,7 @@ fn login_pid(from: &[Piece<'_>]) -> Option<Edit> {
     Some((span(pid), format!("information_schema.quorate_backend({})", spelled(pid)?)))
 }
 
-/// A statement that signals the sessions of a database, which it names, also runs in that database.
+/// A query that signals the sessions of a database, which it names, becomes an order for [`super::signal`] too.
 fn signal_elsewhere(text: &[u8], statement: &[Piece<'_>], at: usize, mark: u64) -> Option<Edit> {
     let (before, from) = statement.split_at(at);
     let name = PieceCursor(from).accept("datname =").then(|| constant(&from[2..]))??;

@@ -1,6 +1,7 @@
 //! Reads the statements about databases.
 
 use super::pieces::{Piece, PieceCursor, pieces, span};
+use super::signal;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub enum DatabaseStatement {
         allows: bool,
         rest: String,
     },
-    /// A query that signals the sessions of that database.
+    /// A query that signals the sessions of that database. Of the tenant's text it has only constants.
     Signal {
         name: String,
         query: String,
@@ -76,19 +77,12 @@ pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
 
 pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
     let whole = *cursor;
-    if cursor.accept("select|with") {
-        while !cursor.accept("usesysid < > 1 0") {
-            cursor.take()?;
-        }
-        while !cursor.accept("datname =") {
-            cursor.take()?;
-        }
-        let name = cursor.value()?;
-        cursor.0 = &[];
-        return Some(DatabaseStatement::Signal {
-            name,
-            query: String::from_utf8_lossy(&text[span(whole.0)]).into_owned(),
-        });
+    if whole.0.first()?.is("select|with") {
+        return signal::read(cursor).map(|(name, query)| DatabaseStatement::Signal { name, query });
+    }
+    // A session can write the notice of an order itself, with any text.
+    if tag_of(whole.0).is_none() || whole.0.iter().rev().skip(1).any(|piece| piece.is(";")) {
+        return None;
     }
     if cursor.accept("create database") {
         return read_create(cursor);
@@ -158,6 +152,12 @@ fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
         }
     }
     Some(DatabaseStatement::Create { name, options })
+}
+
+/// Whether the text is exactly `GRANT role TO role`.
+pub fn is_role_grant(text: &str) -> bool {
+    let all = Vec::from_iter(pieces(text.as_bytes()));
+    matches!(&all[..], [verb, _, to, _] if verb.is("grant") && to.is("to"))
 }
 
 /// Of an option's value.

@@ -111,6 +111,8 @@ fn orders_are_read_as_postgresql_reads_them() {
     for (text, at) in [
         ("create database a.b", Some(".")),
         ("create database", None),
+        ("create policy p on database x", Some("create")),
+        ("alter database a reset all; select 1", Some("alter")),
         ("drop database a, b", Some(",")),
         ("create database a owner x owner y", Some("owner")),
     ] {
