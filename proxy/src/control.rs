@@ -6,7 +6,7 @@ use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFil
 use crate::traffic::TrafficByDatabase;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use quorate_model::{DatabaseId, NodeId};
+use quorate_model::{DatabaseId, Feature, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +76,76 @@ impl SessionControl {
             }
         }
         (killed, silent)
+    }
+
+    /// Like [`SessionControl::list`], with the backends that run a tenant's SQL without a session of this cluster.
+    pub fn list_all<'a>(&'a self, filter: &'a SessionFilter) -> BoxFuture<'a, SessionListing> {
+        Box::pin(async move {
+            let mut listing = self.list(filter).await;
+            let mut detached = self.detached(filter, &mut listing.silent).await;
+            let listed = BTreeSet::from_iter(listing.sessions.iter().map(|(_, session, _)| session.backend));
+            detached.retain(|(_, session, _)| !listed.contains(&session.backend));
+            listing
+                .sessions
+                .extend(detached.into_iter().map(|(node, session, backend)| (node, session, Some(backend))));
+            listing.omitted += listing.sessions.len().saturating_sub(MAX_ROWS) as u64;
+            listing.sessions.truncate(MAX_ROWS);
+            listing.sessions.sort_by_key(|(_, session, _)| (session.since_ms, session.id));
+            listing
+        })
+    }
+
+    /// Like [`SessionControl::kill`], for all that [`SessionControl::list_all`] lists. A node on which such a backend
+    /// remains counts as one that did not answer.
+    pub fn kill_all<'a>(&'a self, filter: &'a SessionFilter) -> BoxFuture<'a, (u64, Vec<NodeId>)> {
+        Box::pin(async move {
+            // Sessions go first, so that a client cannot save its statement by leaving between the two steps.
+            let (mut killed, mut silent) = self.kill(filter).await;
+            let mut by_primary = BTreeMap::<_, Vec<i32>>::new();
+            for (node, session, backend) in self.detached(filter, &mut silent).await {
+                by_primary.entry((node, session.database)).or_default().push(backend.pid);
+            }
+            let mut calls = Vec::new();
+            for ((node, database), pids) in by_primary {
+                let count = pids.len() as u64;
+                let request = ProxyRequest::TerminateBackends { database, pids };
+                calls.push(async move { (count, self.ask(node, request).await) });
+            }
+            let mut answers = futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
+            while let Some((count, (node, answer))) = answers.next().await {
+                match answer {
+                    Some(ProxyResponse::Done) => killed += count,
+                    _ if silent.contains(&node) => {}
+                    _ => silent.push(node),
+                }
+            }
+            (killed, silent)
+        })
+    }
+
+    /// Asks the nodes that are not in `silent`, and adds those to it whose answer is missing or incomplete.
+    async fn detached(
+        &self,
+        filter: &SessionFilter,
+        silent: &mut Vec<NodeId>,
+    ) -> Vec<(NodeId, SessionFacts, BackendFacts)> {
+        let mut found = Vec::new();
+        let map = self.0.map.borrow().clone();
+        if !map.supports(Feature::AccessControl) {
+            return found;
+        }
+        let nodes = Vec::from_iter(map.nodes.keys().copied().filter(|node| !silent.contains(node)));
+        let mut answers = self.ask_each(nodes, ProxyRequest::ListDetached(filter.clone()));
+        while let Some((node, answer)) = answers.next().await {
+            match answer {
+                Some(ProxyResponse::Detached { backends, is_complete }) if found.len() < MAX_ROWS => {
+                    found.extend(backends.into_iter().map(|(session, backend)| (node, session, backend)));
+                    silent.extend((!is_complete).then_some(node));
+                }
+                _ => silent.push(node),
+            }
+        }
+        found
     }
 
     /// The sessions of all nodes that could do without their backends, and the state of one that could not.
@@ -192,6 +262,14 @@ impl SessionControl {
         question: ProxyRequest,
     ) -> futures::stream::BoxStream<'_, (NodeId, Option<ProxyResponse>)> {
         let nodes = Vec::from_iter(self.0.map.borrow().nodes.keys().copied());
+        self.ask_each(nodes, question)
+    }
+
+    fn ask_each(
+        &self,
+        nodes: Vec<NodeId>,
+        question: ProxyRequest,
+    ) -> futures::stream::BoxStream<'_, (NodeId, Option<ProxyResponse>)> {
         futures::stream::iter(nodes)
             .map(move |node| self.ask(node, question.clone()))
             .buffer_unordered(CALLS_AT_ONCE)

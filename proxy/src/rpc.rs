@@ -117,6 +117,13 @@ pub enum ProxyRequest {
     IsFrozen {
         database: DatabaseId,
     },
+    /// Asks for the backends of this node's primaries that no session of this cluster has. Since 0.10, like the next.
+    ListDetached(SessionFilter),
+    /// `Done` once these backends of the tenant have exited, or `No` if one remains.
+    TerminateBackends {
+        database: DatabaseId,
+        pids: Vec<i32>,
+    },
 }
 
 impl ProxyRequest {
@@ -130,6 +137,7 @@ impl ProxyRequest {
             | Self::StillServes { database, .. }
             | Self::WritesNothing { database, .. }
             | Self::DropSlot { database, .. }
+            | Self::TerminateBackends { database, .. }
             | Self::MayStream { database }
             | Self::IsFrozen { database }
             | Self::Backends { database } => Some(*database),
@@ -166,6 +174,11 @@ pub enum ProxyResponse {
     },
     /// To the other region: nothing was asked, because the database sleeps.
     Asleep,
+    /// The list is incomplete if a primary has not answered. Since 0.10.
+    Detached {
+        backends: Vec<(SessionFacts, BackendFacts)>,
+        is_complete: bool,
+    },
 }
 
 impl ProxyResponse {
@@ -213,6 +226,7 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
             | ProxyRequest::Admit { .. }
             | ProxyRequest::StillServes { .. }
             | ProxyRequest::Backends { .. }
+            | ProxyRequest::TerminateBackends { .. }
     );
     match ask(&gate, passing, question).await {
         Ok(reply) if needs_no_lease => reply,
@@ -225,7 +239,7 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
 }
 
 async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<ProxyResponse, String> {
-    let OpenGate { generation, epoch: open, socket } = passing;
+    let OpenGate { generation, epoch: open, socket } = passing.clone();
     let silent = |error| {
         tracing::info!(database = %gate.database(), %error, "a primary did not answer its gate");
         "the server does not answer".to_owned()
@@ -269,6 +283,9 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
         }
         ProxyRequest::Backends { .. } => {
             gate.queries.backends(generation, &socket).await.map(ProxyResponse::Backends).map_err(silent)
+        }
+        ProxyRequest::TerminateBackends { pids, .. } => {
+            gate.terminate(&passing, &pids).await.map(yes_or_no).map_err(silent)
         }
         ProxyRequest::MayStream { .. } => {
             Ok(yes_or_no(gate.has_room_for_stream(&gate.record_slots(GATE_WAIT).await?)))

@@ -4,6 +4,9 @@ use quorate_model::{DatabaseId, NodeId, ServerId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
+/// Twelve digits each.
+pub const SESSION_IDS: std::ops::Range<u64> = 100_000_000_000..1_000_000_000_000;
+
 /// As its entry node knows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SessionFacts {
@@ -70,10 +73,15 @@ pub struct SessionFilter {
 }
 
 impl SessionFilter {
+    /// Whether a session of that database can match.
+    pub(crate) fn covers(&self, server: ServerId, database: DatabaseId) -> bool {
+        self.server.is_none_or(|wanted| wanted == server)
+            && self.database.is_none_or(|wanted| wanted == database)
+    }
+
     pub fn matches(&self, session: &SessionFacts) -> bool {
         self.id.is_none_or(|id| id == session.id)
-            && self.server.is_none_or(|server| server == session.server)
-            && self.database.is_none_or(|database| database == session.database)
+            && self.covers(session.server, session.database)
             && self.role.as_deref().is_none_or(|role| role == &*session.role)
     }
 }

@@ -6,7 +6,7 @@ use quorate_clock::{BootTime, boot_now, millis_between};
 use quorate_model::{DatabaseId, NodeId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::task::{Wake, Waker};
+use std::task::{Poll, Wake, Waker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackendId {
@@ -40,6 +40,10 @@ pub struct SessionHandle {
     /// The request in flight was admitted under a mode that restricts writes.
     restricted: AtomicBool,
     killed: AtomicBool,
+    /// At a gate: the entry node has closed the session's stream.
+    abandoned: AtomicBool,
+    /// At a gate: the session has entered in another region.
+    of_other_region: AtomicBool,
     /// Between requests: it is in a transaction, or has state that another backend would lack.
     needs_backend: AtomicBool,
     /// It attaches in order to listen, which is no reason to wake its database.
@@ -159,6 +163,31 @@ impl SessionHandle {
 
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::SeqCst)
+    }
+
+    /// Only the session's own task calls this.
+    pub(crate) async fn until_killed(&self) {
+        std::future::poll_fn(|cx| {
+            self.register(cx.waker());
+            if self.is_killed() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    pub(crate) fn set_abandoned(&self) {
+        self.abandoned.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_of_other_region(&self, is_of_other_region: bool) {
+        self.of_other_region.store(is_of_other_region, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_of_other_region(&self) -> bool {
+        self.of_other_region.load(Ordering::Relaxed)
     }
 
     /// A change wakes the session's task.

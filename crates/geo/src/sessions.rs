@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::sleep::WakeCause;
 use quorate_model::{Database, NodeId, PartitionMap, ServerId, SqlError};
-use quorate_proxy::codec::gate_message::GateHandshake;
+use quorate_proxy::codec::gate_message::{GateHandshake, understands};
 use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
 use quorate_proxy::{OtherRegion, ProxyRequest, ProxyResponse, ServerAgent, ServerAnswer};
 use quorate_transport::{PeerStream, StreamKind, decode, encode};
@@ -35,6 +35,7 @@ fn database_of(question: &mut ProxyRequest) -> Option<&mut quorate_model::Databa
         ProxyRequest::Role { database, .. }
         | ProxyRequest::Admit { database, .. }
         | ProxyRequest::CancelBackend { database, .. }
+        | ProxyRequest::TerminateBackends { database, .. }
         | ProxyRequest::WritesNothing { database, .. }
         | ProxyRequest::XactStatus { database, .. }
         | ProxyRequest::Wake { database }
@@ -174,7 +175,9 @@ pub async fn ask(node: &GeoNode, map: &PartitionMap, database: &Database, questi
         ProxyRequest::Role { .. } if database.is_asleep() => {
             return Ok((Done, encode(&ProxyResponse::Asleep)));
         }
-        ProxyRequest::CancelBackend { .. } | ProxyRequest::StillServes { .. } => {}
+        ProxyRequest::CancelBackend { .. }
+        | ProxyRequest::TerminateBackends { .. }
+        | ProxyRequest::StillServes { .. } => {}
         _ if database.is_asleep() => node.parts.agent.request_wake(database.id, WakeCause::Use),
         // The follower's record has no terms of its own.
         ProxyRequest::XactStatus { epoch, .. } => *epoch = database.epoch,
@@ -196,8 +199,13 @@ pub async fn splice(
     link: &mut PeerStream,
 ) -> Result<(), RegionResponse> {
     let hello = GateHandshake::parse(hello).map_err(|fault| Refused(fault.to_string()))?;
-    let hello =
-        GateHandshake { database: database.id, epoch: database.epoch, name: database.name.clone(), ..hello };
+    let hello = GateHandshake {
+        database: database.id,
+        epoch: database.epoch,
+        name: database.name.clone(),
+        understands: hello.understands | understands::OTHER_REGION,
+        ..hello
+    };
     if database.is_asleep() {
         node.parts.agent.request_wake(database.id, WakeCause::Use);
     }

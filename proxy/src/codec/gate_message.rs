@@ -21,6 +21,8 @@ pub mod understands {
     pub const HOLDS: u32 = 4;
     /// The capabilities of this version.
     pub const ALL: u32 = ENTERED | EXECUTED | HOLDS;
+    /// No capability: the node that carries a session from another region marks it with this bit.
+    pub const OTHER_REGION: u32 = 1 << 31;
 }
 
 /// Opens a gate stream for a client that the sender has authenticated.

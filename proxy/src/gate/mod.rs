@@ -14,6 +14,7 @@ mod cancel;
 mod catalog;
 mod census;
 mod definitions;
+mod detached;
 mod listeners;
 mod moved_pids;
 mod own_sessions;

@@ -107,9 +107,6 @@ impl ConsumerRelay {
             handle.register(cx.waker());
             match () {
                 () if seen.replace(handle.signals()) == seen => Poll::Pending,
-                () if handle.is_killed() => {
-                    Poll::Ready(SqlError::shutdown("terminating connection due to administrator command"))
-                }
                 () if gate.as_ref().is_some_and(|gate| gate.view(generation) != GateView::Open) => {
                     Poll::Ready(primary_changed())
                 }

@@ -2,8 +2,11 @@
 //! and its server's budget.
 
 use super::context::ProxyContext;
+use super::registry::MAX_LISTED;
 use crate::gate::Gate;
 use crate::rpc::{ProxyRequest, ProxyResponse, answer, local_sessions};
+use crate::session_facts::SessionFilter;
+use futures::StreamExt;
 use quorate_model::{NodeId, Phase, Term};
 use quorate_throttle::{Level, Resource, Verdict};
 use quorate_transport::{Service, encode};
@@ -12,6 +15,9 @@ use std::time::Duration;
 
 /// Logins at the limit wait for it.
 const CENSUS_DEADLINE: Duration = Duration::from_millis(500);
+/// A hung primary must leave time to report the others.
+const LISTING_DEADLINE: Duration = Duration::from_millis(1_500);
+const LISTINGS_AT_ONCE: usize = 16;
 
 impl ProxyContext {
     pub async fn answer(&self, from: NodeId, question: ProxyRequest) -> ProxyResponse {
@@ -64,10 +70,35 @@ impl ProxyContext {
                 let (count, sessions) = self.sessions.list(filter);
                 return ProxyResponse::SessionList { count, sessions };
             }
+            ProxyRequest::ListDetached(filter) => return Box::pin(self.list_detached(filter)).await,
             ProxyRequest::KillSessions(filter) => return ProxyResponse::Killed(self.sessions.kill(filter)),
             _ => {}
         }
         answer(&self.gates, question).await
+    }
+
+    async fn list_detached(&self, filter: &SessionFilter) -> ProxyResponse {
+        let map = self.map.borrow().clone();
+        let mut listings = Vec::new();
+        for gate in self.gates.all() {
+            if let Some(server) = map.databases.get(&gate.database()).map(|database| database.server)
+                && filter.covers(server, gate.database())
+            {
+                listings.push(async move { gate.detached_backends(self.config.node, server).await });
+            }
+        }
+        let mut missing = listings.len();
+        let mut answers = futures::stream::iter(listings).buffer_unordered(LISTINGS_AT_ONCE);
+        let mut backends = Vec::new();
+        let deadline = tokio::time::Instant::now() + LISTING_DEADLINE;
+        while backends.len() < MAX_LISTED
+            && let Ok(Some(answer)) = tokio::time::timeout_at(deadline, answers.next()).await
+        {
+            let Ok(found) = answer else { continue };
+            missing -= 1;
+            backends.extend(found.into_iter().filter(|(session, _)| filter.matches(session)));
+        }
+        ProxyResponse::Detached { backends, is_complete: missing == 0 }
     }
 
     /// The gate of a server's oldest database with a primary counts for it. While that does not answer, each gate counts by itself, so

@@ -23,7 +23,7 @@ use crate::protocol::statement_names::StatementNames;
 use crate::relay::{Relay, RelaySide};
 use crate::route::{TEMPLATE_DATABASE, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
-use crate::session_facts::SessionFacts;
+use crate::session_facts::{SESSION_IDS, SessionFacts};
 use crate::session_handle::SessionHandle;
 use crate::sql::guard::weakens_by_parameter;
 use crate::sql::server::RewriteNotice;
@@ -40,8 +40,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// A client that tries again at once would cost the node as much as one that is let in.
 const THROTTLED_PAUSE: Duration = Duration::from_millis(500);
-/// Twelve digits each.
-const SESSION_IDS: std::ops::Range<u64> = 100_000_000_000..1_000_000_000_000;
 
 impl From<ClientError> for LoginFailure {
     fn from(denied: ClientError) -> Self {

@@ -500,7 +500,7 @@ impl ClientSession {
         let server = async move {
             if let Some(abandoned) = abandoned {
                 tokio::select! {
-                    () = abandoned.end(|| shared.cancels.cancel_session(&slot)) => {}
+                    () = shared.end_backend(*abandoned, &slot) => {}
                     () = shared.stop.cancelled() => {}
                 }
             }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// As many as a node takes by default.
-const MAX_LISTED: usize = 20_000;
+pub const MAX_LISTED: usize = 20_000;
 
 /// The sessions of each database, to be woken when its primary moves.
 #[derive(Default)]

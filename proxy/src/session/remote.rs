@@ -94,6 +94,7 @@ async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {
 
 async fn start(node: NodeId, gate: &Arc<Gate>, hello: GateHandshake, stream: Stream) -> Option<Relay> {
     let slot = Arc::new(SessionHandle::default());
+    slot.set_of_other_region(hello.understands & understands::OTHER_REGION != 0);
     let role = RelaySide::Gate { node, database: hello.database };
     let mut relay = Relay::new(role, stream, Arc::clone(&slot));
     relay.evidence.require_if(hides_warnings(&hello.parameters));
@@ -204,6 +205,7 @@ async fn end_at_gate(mut relay: Relay) {
     let Some(abandoned) = relay.abandon() else { return };
     let Some(gate) = abandoned.server.permit.as_ref().map(|pass| Arc::clone(pass.gate())) else { return };
     let slot: Arc<SessionHandle> = Arc::clone(&relay.handle);
+    slot.set_abandoned();
     drop(relay);
     abandoned
         .end(|| async {

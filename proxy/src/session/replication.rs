@@ -65,7 +65,7 @@ pub async fn serve(shared: &ProxyContext, relay: Relay, login: LoginResult) {
     };
     let start = ReplicationStart {
         node: shared.config.node,
-        handle,
+        handle: handle.clone(),
         parameters: &login.parameters,
         rewrite: Some(Box::new(of_publication)),
         is_ready: true,
@@ -73,11 +73,21 @@ pub async fn serve(shared: &ProxyContext, relay: Relay, login: LoginResult) {
         from_client: up.unprocessed(),
     };
     let watcher = PrimaryWatcher::new(shared, &login.target, Instant::now());
+    // Such a connection also takes SQL, which would run on after its socket has closed.
+    let killed = async {
+        handle.until_killed().await;
+        shared.terminate_backend(&handle).await;
+    };
     let interrupted = async {
         tokio::select! {
             () = watcher.moved(login.primary) => primary_changed(),
+            () = killed => SqlError::shutdown("terminating connection due to administrator command"),
             () = shared.stop.cancelled() => super::stopping(),
         }
     };
     ConsumerRelay::new(client, server, start).run(interrupted).await;
+    // The client may have left before the termination was sent.
+    if handle.is_killed() {
+        shared.terminate_backend(&handle).await;
+    }
 }

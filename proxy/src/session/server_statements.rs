@@ -43,9 +43,19 @@ impl ClientSession {
                 (None, _) => ServerAnswer::default(),
             }
         };
-        if let Some(answer) = self.shared.stop.run_until_cancelled(working).await {
+        let slot = self.relay.handle.clone();
+        let stop = self.shared.stop.clone();
+        let answer = tokio::select! {
+            biased;
+            answer = stop.run_until_cancelled(working) => answer,
+            () = slot.until_killed() => None,
+        };
+        if let Some(answer) = answer {
             self.relay.go_on_with(answer);
             return Flow::Continue;
+        }
+        if slot.is_killed() {
+            return self.end_as_killed().await;
         }
         self.fatal(super::stopping()).await;
         Flow::End

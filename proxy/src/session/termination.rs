@@ -3,13 +3,54 @@
 //! A backend says the same when its whole instance shuts down, which the session is to survive. Only the gate can tell
 //! the two apart.
 
+use super::context::ProxyContext;
 use super::primary_watcher::PrimaryWatcher;
 use super::tickets::SUPERUSER;
 use super::{ClientSession, Flow};
+use crate::backend::abandoned::AbandonedBackend;
 use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, is_by_signal};
 use crate::rpc::{ProxyRequest, ProxyResponse};
-use quorate_model::SqlError;
+use crate::session_handle::{BackendId, SessionHandle};
+use quorate_model::{Feature, SqlError};
+use std::time::Duration;
 use tokio::time::Instant;
+
+const TERMINATION_RETRY: Duration = Duration::from_secs(1);
+
+impl ProxyContext {
+    /// Returns when the backend has exited, or its remote gate has taken it over. A statement can catch every cancel, so
+    /// the backend of a killed session is terminated.
+    pub(super) async fn end_backend(&self, abandoned: AbandonedBackend, slot: &SessionHandle) {
+        // A remote stream ends at once, which would leave no time for the loop below.
+        if slot.is_killed() && slot.activity().is_busy() {
+            self.terminate_backend(slot).await;
+        }
+        let terminating = async {
+            slot.until_killed().await;
+            loop {
+                if slot.activity().is_busy() {
+                    self.terminate_backend(slot).await;
+                }
+                tokio::time::sleep(TERMINATION_RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = abandoned.end(|| self.cancels.cancel_session(slot)) => {}
+            () = terminating => {}
+        }
+    }
+
+    /// A backend that outlasts this stays in `SHOW SESSIONS`.
+    pub(super) async fn terminate_backend(&self, slot: &SessionHandle) {
+        let Some(BackendId { node, database, pid, .. }) = slot.backend() else { return };
+        let is_supported = self.map.borrow().supports(Feature::AccessControl);
+        if is_supported {
+            let _ =
+                Box::pin(self.ask(node, ProxyRequest::TerminateBackends { database, pids: vec![pid] })).await;
+        }
+    }
+}
 
 impl ClientSession {
     /// Such a session was granted for one backend, and ends with it.

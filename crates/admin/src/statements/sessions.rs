@@ -15,7 +15,8 @@ pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "SESSIONS"],
     permission: Permission::VIEWER,
     syntax: "SHOW SESSIONS [OF s | s.d [ROLE r]]",
-    help: "lists the clients of all nodes: who, from where, since when, and doing what",
+    help: "lists the clients of all nodes: who, from where, since when, and doing what; and the backends that run a \
+        tenant's SQL without such a client",
     example: "SHOW SESSIONS OF shop.app",
     parse: |cursor| {
         let choice =
@@ -56,7 +57,10 @@ const COLUMNS: &[Column] = &[
     text("role", "The role that has logged in."),
     text("client", "The client's address and port, as its balancer tells them if it has one."),
     boolean("tls", "Whether the connection is encrypted."),
-    text("application", "The `application_name` of its login."),
+    text(
+        "application",
+        "The `application_name` of its login. A backend without a client here has its origin before it: `(no client)`, `(other region)` or `(pg_cron)`.",
+    ),
     text("node", "The node that it is connected to."),
     text("since", "Its login, in UTC."),
     text("state", "waiting for a server, or as in `pg_stat_activity`: active, idle, idle in transaction."),
@@ -108,7 +112,7 @@ async fn warn_of_silent(session: &StatementContext, map: &PartitionMap, nodes: V
     if !nodes.is_empty() {
         let names = Vec::from_iter(nodes.into_iter().map(|node| map.name_of(node))).join(", ");
         session
-            .warn(format!("the sessions of {names} are left out: no answer, or a release before 0.7"))
+            .warn(format!("sessions of {names} are left out: no answer in time; repeat the statement"))
             .await;
     }
 }
@@ -124,7 +128,7 @@ impl AdminStatement for ShowSessions {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // Sessions are not in the map, and matter most when it has no leader.
         let map = session.context.map();
-        let listing = control(session)?.list(&self.0.filter(&map)?).await;
+        let listing = control(session)?.list_all(&self.0.filter(&map)?).await;
         warn_of_silent(session, &map, listing.silent).await;
         if listing.omitted > 0 {
             session
@@ -182,7 +186,7 @@ impl AdminStatement for KillSessions {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.context.map();
-        let (killed, silent) = control(session)?.kill(&self.0.filter(&map)?).await;
+        let (killed, silent) = control(session)?.kill_all(&self.0.filter(&map)?).await;
         if self.0.id.is_none() || killed == 0 {
             warn_of_silent(session, &map, silent).await;
         }
