@@ -4,6 +4,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use quorate_clock::{BootTime, boot_now, millis_between};
 use quorate_model::{DatabaseId, NodeId};
+use quorate_transport::places::Occupant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Poll, Wake, Waker};
@@ -271,6 +272,16 @@ impl SessionHandle {
 
     pub fn backend(&self) -> Option<BackendId> {
         *self.backend.lock()
+    }
+}
+
+impl Occupant for SessionHandle {
+    fn is_busy(&self) -> bool {
+        self.needs_backend() || self.is_waiting()
+    }
+
+    fn evict(&self) {
+        self.kill();
     }
 }
 

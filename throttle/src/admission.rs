@@ -78,13 +78,30 @@ impl SessionLimiter {
     /// Admits a session of `server`. The server's limit is checked first, because its owner can act on that
     /// one.
     pub fn admit(self: &Arc<Self>, server: ServerId) -> Result<Permit, SessionLimitReached> {
+        self.admit_within(server, self.max_node)
+    }
+
+    /// Checks only the server's limit, for a caller that shares [`SessionLimiter::node_limit`] among the servers itself.
+    pub fn admit_to_server(self: &Arc<Self>, server: ServerId) -> Result<Permit, SessionLimitReached> {
+        self.admit_within(server, u32::MAX)
+    }
+
+    pub fn node_limit(&self) -> u32 {
+        self.max_node
+    }
+
+    fn admit_within(
+        self: &Arc<Self>,
+        server: ServerId,
+        max_node: u32,
+    ) -> Result<Permit, SessionLimitReached> {
         let mut counts = self.counts.lock();
         let of_server = counts.servers.get(&server).copied().unwrap_or(0);
         if of_server >= self.max_server {
             return Err(SessionLimitReached { scope: Scope::Server, limit: self.max_server });
         }
-        if counts.node >= self.max_node {
-            return Err(SessionLimitReached { scope: Scope::Node, limit: self.max_node });
+        if counts.node >= max_node {
+            return Err(SessionLimitReached { scope: Scope::Node, limit: max_node });
         }
         counts.node += 1;
         counts.servers.insert(server, of_server + 1);

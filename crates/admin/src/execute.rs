@@ -6,6 +6,7 @@ use crate::context::AdminContext;
 use crate::parser::ParsedStatement;
 use crate::permission::Permission;
 use crate::result::StatementResult;
+use crate::revocation;
 use crate::statement::StatementContext;
 use futures::future::BoxFuture;
 use quorate_model::access::AuditOutcome;
@@ -34,6 +35,10 @@ impl Executor {
         Executor { context, audit: None, file_user: String::new() }
     }
 
+    pub(crate) fn until_revoked<'a>(&'a self, caller: &'a AdminCaller) -> BoxFuture<'a, SqlError> {
+        Box::pin(revocation::until_revoked(self.context.as_ref(), caller))
+    }
+
     /// Notices go to `notices` while the statement runs. Dropping the future interrupts it.
     pub fn execute<'a>(
         &'a self,
@@ -44,8 +49,7 @@ impl Executor {
         Box::pin(async move {
             let name = &caller.name;
             let Some(role) = caller.role(&self.context.map()) else {
-                let message = format!("operator \"{name}\" was dropped, or has a new password");
-                return Err(SqlError::login_refused(message).hint("Log in again.").fatal());
+                return Err(revocation::refusal(caller));
             };
             let Permission { role: needed, is_audited, feature } = parsed.permission(name);
             let is_denied = role < needed;
@@ -71,7 +75,13 @@ impl Executor {
                 if feature.is_some() {
                     session.current_map().await?.require(feature, "this statement")?;
                 }
-                parsed.statement.run(&session).await
+                tokio::select! {
+                    biased;
+                    result = parsed.statement.run(&session) => result,
+                    error = self.until_revoked(caller), if !parsed.statement.revokes_logins() => {
+                        Err(error.detail("The statement was interrupted, and may have taken effect."))
+                    }
+                }
             };
             let result = tokio::time::timeout(STATEMENT_LIMIT, run).await.unwrap_or_else(|_| {
                 Err(SqlError::cancelled("the statement took longer than the admin port allows")

@@ -26,6 +26,7 @@ pub mod readable;
 pub mod removal;
 pub mod restart;
 pub mod result;
+mod revocation;
 pub mod statement;
 pub mod statements;
 pub mod timestamp;

@@ -30,6 +30,11 @@ pub trait AdminStatement: Debug + Send + Sync {
         of_spec
     }
 
+    /// Such a statement may revoke its own caller, and must then still finish.
+    fn revokes_logins(&self) -> bool {
+        false
+    }
+
     fn run(
         &self,
         session: &StatementContext,
@@ -43,6 +48,7 @@ pub type SharedStatement = Arc<dyn DynStatement>;
 pub trait DynStatement: Debug + Send + Sync {
     fn columns(&self) -> &'static [Column];
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission;
+    fn revokes_logins(&self) -> bool;
     fn run<'a>(&'a self, session: &'a StatementContext) -> BoxFuture<'a, Result<StatementResult, SqlError>>;
 }
 
@@ -53,6 +59,10 @@ impl<S: AdminStatement> DynStatement for S {
 
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
         AdminStatement::permission(self, of_spec, caller)
+    }
+
+    fn revokes_logins(&self) -> bool {
+        AdminStatement::revokes_logins(self)
     }
 
     fn run<'a>(&'a self, session: &'a StatementContext) -> BoxFuture<'a, Result<StatementResult, SqlError>> {

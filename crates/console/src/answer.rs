@@ -27,6 +27,11 @@ impl From<SqlError> for StatementAnswer {
     }
 }
 
+fn evicted() -> SqlError {
+    SqlError::unknown_outcome("the request was interrupted to make room for another login's")
+        .hint("It may have taken effect. Send fewer at a time, or ask another node.")
+}
+
 impl OperatorRequest {
     pub async fn run(&self, statement: &str, parameters: &[AdminToken]) -> StatementAnswer {
         let ((sender, mut receiver), mut notices) = (mpsc::channel(16), VecDeque::new());
@@ -46,6 +51,7 @@ impl OperatorRequest {
             tokio::select! {
                 Some(notice) = receiver.recv() => keep(notice),
                 result = &mut running => break result,
+                () = self.place.lost.cancelled() => break Err(evicted()),
             }
         };
         std::iter::from_fn(|| receiver.try_recv().ok()).for_each(keep);

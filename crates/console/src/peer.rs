@@ -1,5 +1,6 @@
 //! What a connection and its requests know of each other.
 
+use quorate_transport::places::Occupant;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,6 +47,12 @@ impl HttpPeer {
     /// Whether a request has worked at any time since the last call.
     pub fn take_work(&self) -> bool {
         self.flags.has_worked.swap(false, Relaxed) || self.is_working()
+    }
+}
+
+impl Occupant for HttpPeer {
+    fn is_exempt(&self) -> bool {
+        self.is_working()
     }
 }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quorate_admin::AdminServer;
 use quorate_admin::auth::AdminCaller;
 use quorate_model::SqlError;
-use std::collections::BTreeMap;
+use quorate_transport::places::{Party, Place, Places};
 use std::sync::{Arc, OnceLock};
 
 /// Requests that work at a time. With the port's 128 connections, health checks keep their room.
@@ -20,7 +20,11 @@ pub struct ConsoleSlot(pub(crate) Arc<OnceLock<Arc<Console>>>);
 impl ConsoleSlot {
     pub fn open(&self, admin: Arc<AdminServer>) {
         self.0.get_or_init(|| {
-            Arc::new(Console { admin, sessions: Mutex::default(), working: Mutex::default() })
+            Arc::new(Console {
+                admin,
+                sessions: Mutex::default(),
+                working: Places::for_sessions(MAX_WORKING),
+            })
         });
     }
 }
@@ -28,35 +32,25 @@ impl ConsoleSlot {
 pub struct Console {
     pub admin: Arc<AdminServer>,
     pub sessions: Mutex<ConsoleSessions>,
-    working: Mutex<BTreeMap<String, usize>>,
+    working: Arc<Places>,
 }
 
 /// A request of somebody who has logged in. It holds one of a limited number of places.
 pub struct OperatorRequest {
     pub console: Arc<Console>,
     pub caller: AdminCaller,
+    pub place: Place,
     _working: WorkingRequest,
 }
 
 impl Console {
     pub fn begin(self: Arc<Self>, caller: AdminCaller, peer: &HttpPeer) -> Result<OperatorRequest, SqlError> {
-        let mut working = self.working.lock();
-        if working.values().sum::<usize>() >= MAX_WORKING
-            || working.get(&caller.name) >= Some(&MAX_WORKING_OF_LOGIN)
-        {
+        let party = Party::Login(caller.name.as_str().into());
+        let place = self.working.take_for(party.clone(), None, tokio::time::Instant::now());
+        let Some(place) = place.filter(|_| self.working.held_by(&party) <= MAX_WORKING_OF_LOGIN) else {
             return Err(SqlError::too_many_connections("too many requests run on this node's HTTP port")
                 .hint("Send fewer at a time, or ask another node."));
-        }
-        *working.entry(caller.name.clone()).or_default() += 1;
-        drop(working);
-        Ok(OperatorRequest { console: self, caller, _working: peer.work() })
-    }
-}
-
-impl Drop for OperatorRequest {
-    fn drop(&mut self) {
-        let mut working = self.console.working.lock();
-        working.entry(self.caller.name.clone()).and_modify(|count| *count -= 1);
-        working.retain(|_, count| *count > 0);
+        };
+        Ok(OperatorRequest { console: self, caller, place, _working: peer.work() })
     }
 }

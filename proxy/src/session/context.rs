@@ -12,10 +12,12 @@ use crate::pool::Pools;
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::server_agent::ServerAgent;
+use crate::session_handle::SessionHandle;
 use crate::traffic::TrafficBook;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
-use quorate_throttle::{LoginRateLimiter, SessionLimiter};
+use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, SessionLimiter};
+use quorate_transport::places::{Party, Place, Places};
 use quorate_transport::{Service, encode};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
@@ -28,6 +30,8 @@ pub struct ProxyContext {
     pub peers: Arc<dyn ProxyPeers>,
     pub gates: Arc<Gates>,
     pub admission: Arc<SessionLimiter>,
+    /// One for each session of this node.
+    places: Arc<Places>,
     pub cancels: Arc<CancelRegistry>,
     pub sessions: Arc<SessionRegistry>,
     pub stop: CancellationToken,
@@ -43,6 +47,12 @@ pub struct ProxyContext {
     /// The turns of each database's logins at its primary.
     pub(super) lookups: Mutex<HashMap<DatabaseId, Weak<Semaphore>>>,
     holds: Mutex<WaitQueue>,
+}
+
+/// Counts a session against the limits of its server and its node until it is dropped.
+pub struct SessionPlace {
+    _of_server: Permit,
+    pub of_node: Place,
 }
 
 /// Clients that wait for their databases.
@@ -115,6 +125,7 @@ impl ProxyContext {
             door: Door::new("client", config.door.clone(), MAX_LOGINS * config.workers.max(1)),
             tickets: Tickets::default(),
             traffic: TrafficBook::default(),
+            places: Places::for_sessions(admission.node_limit() as usize),
             server_agent: OnceLock::new(),
             paused: Mutex::default(),
             lookups: Mutex::default(),
@@ -130,6 +141,18 @@ impl ProxyContext {
             pools,
             holds,
         })
+    }
+
+    /// On a full node, the server with the most sessions loses one.
+    pub fn admit(
+        &self,
+        server: ServerId,
+        slot: Arc<SessionHandle>,
+    ) -> Result<SessionPlace, SessionLimitReached> {
+        let _of_server = self.admission.admit_to_server(server)?;
+        let place = self.places.take_for(Party::Server(server), Some(slot), tokio::time::Instant::now());
+        let full = SessionLimitReached { scope: Scope::Node, limit: self.admission.node_limit() };
+        Ok(SessionPlace { _of_server, of_node: place.ok_or(full)? })
     }
 
     /// Asks the gate of a primary, on this node or another one. The error says why there is no answer.

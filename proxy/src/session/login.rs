@@ -127,7 +127,7 @@ async fn log_in(
             "Retry after {wait} milliseconds, and keep connections open instead of making new ones."
         ))
     })?;
-    let permit = shared.admission.admit(account).map_err(|full| {
+    let permit = shared.admit(account, Arc::clone(&relay.handle)).map_err(|full| {
         SqlError::new(full.sqlstate(), format!("too many connections for {}", full.scope))
             .fatal()
             .detail(format!("The limit is {} sessions.", full.limit))

@@ -39,12 +39,11 @@ use crate::relay::{Relay, RelayEvent};
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
 use crate::session_handle::SessionHandle;
 use attach::Attached;
-use context::ProxyContext;
+use context::{ProxyContext, SessionPlace};
 use pooling::PoolMember;
 use primary_watcher::ClientError;
 use quorate_clock::boot_now;
 use quorate_model::SqlError;
-use quorate_throttle::Permit;
 use registry::Registration;
 use restore::{RestoreError, restore};
 use std::future::poll_fn;
@@ -58,7 +57,7 @@ pub struct LoginResult {
     pub primary: Primary,
     pub key: CancelKey,
     pub entry: Registration,
-    pub permit: (Permit, LocalSession),
+    pub permit: (SessionPlace, LocalSession),
     /// Some if the session is pooled.
     pub member: Option<PoolMember>,
 }
@@ -83,7 +82,7 @@ pub struct ClientSession {
     // Released when the session ends.
     key: CancelKey,
     _entry: Registration,
-    _permit: (Permit, LocalSession),
+    _permit: (SessionPlace, LocalSession),
 }
 
 const MOVED: &str = "another replica has become the primary";

@@ -77,6 +77,11 @@ impl ClientSession {
         let mut last = std::mem::take(&mut self.relay.backend_exit.withheld);
         if !is_by_signal(&last) {
             let mut error = SqlError::shutdown("terminating connection due to administrator command").fatal();
+            if self._permit.0.of_node.lost.is_cancelled() {
+                error = SqlError::shutdown("terminating connection to make room on a full node")
+                    .fatal()
+                    .hint("This logical server has the most sessions here. Close idle ones, or use another node.");
+            }
             if self.relay.handle.activity().is_busy() {
                 error = error.detail("The outcome of the statement that was running is unknown.");
             }

@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
         "admin",
         "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo",
     ),
-    ("console", "model admin"),
+    ("console", "model transport admin"),
     (
         "node",
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \

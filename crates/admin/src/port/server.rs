@@ -14,12 +14,13 @@ use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::door::{Claim, Door, LoginFailure, Opening, Visitor};
 use quorate_proxy::pipe::stream::Stream;
 use quorate_transport::LocalStream;
+use quorate_transport::places::{Party, Place, Places};
 use socket2::{SockRef, TcpKeepalive};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Sessions at a time: of the map's operators, of the file's login, and of the socket, each by themselves.
@@ -40,16 +41,16 @@ pub struct AdminServer {
     port: Door,
     /// Has its own places, so that a full port does not lock the machine's operator out.
     socket: Door,
-    operators: Arc<Semaphore>,
-    of_file: Arc<Semaphore>,
-    of_socket: Arc<Semaphore>,
+    operators: Arc<Places>,
+    of_file: Arc<Places>,
+    of_socket: Arc<Places>,
     /// Passwords of HTTP requests are hashed one at a time, so that strangers can take one processor at most.
     hashing: Arc<Semaphore>,
 }
 
 impl AdminServer {
     pub fn new(context: Arc<dyn AdminContext>, login: AdminLogin, rules: DoorRules) -> Arc<Self> {
-        let [operators, of_file, of_socket] = [(); 3].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+        let [operators, of_file, of_socket] = [(); 3].map(|()| Places::for_sessions(MAX_CONNECTIONS));
         let login_limit = rules.login_limit.min(LOGIN_LIMIT);
         Arc::new(AdminServer {
             sessions: AdminSessions::new(Executor::new(context.clone(), login.user.clone())),
@@ -121,7 +122,7 @@ impl AdminServer {
         if is_right { Ok(caller) } else { Err(refusal) }
     }
 
-    /// The former login's sessions end at their next statement.
+    /// The former login's sessions end.
     pub fn set_login(&self, login: AdminLogin) {
         self.login.send_replace((login, CancellationToken::new())).1.cancel();
     }
@@ -178,7 +179,7 @@ impl AdminServer {
         let admitted = self.log_in(&mut stream, &visitor, &startup, uid).await;
         drop(visitor);
         match admitted {
-            Ok((caller, _place)) => self.sessions.serve(stream, caller, &startup).await,
+            Ok((caller, place)) => self.sessions.serve(stream, caller, &startup, place).await,
             Err(LoginFailure(error)) => door.turn_away(stream, &error).await,
         }
     }
@@ -189,7 +190,7 @@ impl AdminServer {
         visitor: &Visitor,
         startup: &Startup,
         uid: Option<u32>,
-    ) -> Result<(AdminCaller, OwnedSemaphorePermit), LoginFailure> {
+    ) -> Result<(AdminCaller, Place), LoginFailure> {
         if startup.database != DATABASE && startup.database != PGBOUNCER_DATABASE {
             let error =
                 SqlError::unknown_database(format!("database \"{}\" does not exist", startup.database))
@@ -217,13 +218,17 @@ impl AdminServer {
                 (AdminCaller { replaced: Some(replaced), ..caller }, places)
             }
         };
-        let full = |_| {
+        let full = || {
             SqlError::too_many_connections("the admin port has too many connections")
                 .fatal()
                 .hint("Close some, or ask another node.")
         };
         tracing::debug!(user = caller.name, from = caller.client(), "admin connection");
-        Ok((caller, places.clone().try_acquire_owned().map_err(full)?))
+        // All who use the file's login have the same name.
+        let is_of_file = uid.is_none() && caller.verifier.is_none();
+        let party =
+            if is_of_file { Party::at(visitor.ip()) } else { Party::Login(caller.name.as_str().into()) };
+        Ok((caller, places.take_for(party, None, tokio::time::Instant::now()).ok_or_else(full)?))
     }
 }
 

@@ -27,10 +27,12 @@ use pgwire::tokio::server::{PgWireMessageServerCodec, process_error, process_mes
 use quorate_model::SqlError;
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::pipe::stream::Stream;
+use quorate_transport::places::Place;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_util::codec::Framed;
@@ -39,6 +41,8 @@ use tokio_util::codec::Framed;
 const NOTICE_QUEUE: usize = 16;
 /// A longer message ends the connection; pgwire would collect a gigabyte. Queries are refused well below it.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
+/// How long a client has to take the error that ends its session.
+const LAST_WRITE_LIMIT: Duration = Duration::from_secs(1);
 
 /// What the sessions of one admin port share.
 pub struct AdminSessions {
@@ -58,7 +62,7 @@ impl AdminSessions {
     }
 
     /// Begins with AuthenticationOk. An error means that the connection is lost.
-    pub async fn serve(&self, stream: Stream, caller: AdminCaller, startup: &Startup) {
+    pub async fn serve(&self, stream: Stream, caller: AdminCaller, startup: &Startup, place: Place) {
         let mut client =
             DefaultClient::new(caller.address.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))), false);
         client.set_protocol_version(match startup.takes_long_secrets() {
@@ -83,31 +87,48 @@ impl AdminSessions {
             Arc::new(NoopHandler),
         );
         let mut prepared = PreparedBytes::default();
-        loop {
-            socket.get_mut().reader_mut().set_limit(MAX_MESSAGE_BYTES);
-            let message = match socket.next().await {
-                Some(Ok(PgWireFrontendMessage::Terminate(_)) | Err(_)) | None => return,
-                Some(Ok(message)) => message,
-            };
-            if !prepared.admits(&message) {
-                let error = SqlError::too_large("this session has too many prepared statements and portals");
-                let error = error_info(error.hint("Close those that are not needed.").fatal());
-                let _ = socket.send(PgWireBackendMessage::ErrorResponse(error.into())).await;
-                return;
-            }
-            let is_extended = message.is_extended_query();
-            let [simple, extended] = [statements.clone(), statements.clone()];
-            let [login, copy, cancel] = [unused.clone(), unused.clone(), unused.clone()];
-            if let Err(error) =
-                process_message(message, &mut socket, login, simple, extended, copy, cancel).await
-            {
-                let is_fatal = error.is_fatal();
-                if process_error(&mut socket, error, is_extended).await.is_err() || is_fatal {
-                    return;
+        let mut revoked = self.executor.until_revoked(&statements.caller);
+        let serving = async {
+            loop {
+                socket.get_mut().reader_mut().set_limit(MAX_MESSAGE_BYTES);
+                let next = tokio::select! {
+                    next = socket.next() => next,
+                    error = &mut revoked => return Some(error),
+                };
+                let message = match next {
+                    Some(Ok(PgWireFrontendMessage::Terminate(_)) | Err(_)) | None => return None,
+                    Some(Ok(message)) => message,
+                };
+                if !prepared.admits(&message) {
+                    let error =
+                        SqlError::too_large("this session has too many prepared statements and portals");
+                    return Some(error.hint("Close those that are not needed."));
+                }
+                let is_extended = message.is_extended_query();
+                let [simple, extended] = [statements.clone(), statements.clone()];
+                let [login, copy, cancel] = [unused.clone(), unused.clone(), unused.clone()];
+                if let Err(error) =
+                    process_message(message, &mut socket, login, simple, extended, copy, cancel).await
+                {
+                    let is_fatal = error.is_fatal();
+                    if process_error(&mut socket, error, is_extended).await.is_err() || is_fatal {
+                        return None;
+                    }
                 }
             }
+        };
+        let last = place.lost.run_until_cancelled(serving).await.unwrap_or_else(|| Some(evicted()));
+        if let Some(error) = last {
+            let message = PgWireBackendMessage::ErrorResponse(error_info(error.fatal()).into());
+            let _ = tokio::time::timeout(LAST_WRITE_LIMIT, socket.send(message)).await;
         }
     }
+}
+
+fn evicted() -> SqlError {
+    SqlError::too_many_connections("the admin port is full, and this login has the most connections")
+        .detail("A statement that was running may have taken effect.")
+        .hint("Close those that are not needed, or ask another node.")
 }
 
 struct ServerParameters;

@@ -107,6 +107,10 @@ async fn show_tokens(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
 struct DropApiToken(String);
 
 impl AdminStatement for DropApiToken {
+    fn revokes_logins(&self) -> bool {
+        true
+    }
+
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         if !session.current_map().await?.api_tokens.contains_key(&self.0) {
             // Not repeated in the message: it may be the secret instead of the name.

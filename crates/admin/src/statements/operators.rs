@@ -32,7 +32,7 @@ pub const ALTER: StatementSpec = StatementSpec {
     words: &["ALTER", "OPERATOR"],
     permission: Permission::ADMIN,
     syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p']",
-    help: "changes an operator at once, and a new password ends their sessions at the next statement. Everybody may \
+    help: "changes an operator at once, and a new password ends their sessions. Everybody may \
         change their own password. That of the built-in admin is written to every node's file",
     example: "ALTER OPERATOR maria ROLE admin",
     parse: |cursor| {
@@ -50,7 +50,7 @@ pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "OPERATOR"],
     permission: Permission::ADMIN,
     syntax: "DROP OPERATOR name",
-    help: "removes an operator, whose sessions end at their next statement",
+    help: "removes an operator, and ends their sessions",
     example: "DROP OPERATOR maria",
     parse: |cursor| Ok(Arc::new(OperatorChange::Drop(cursor.name(NAME)?))),
 };
@@ -71,6 +71,10 @@ enum OperatorChange {
 }
 
 impl AdminStatement for OperatorChange {
+    fn revokes_logins(&self) -> bool {
+        true
+    }
+
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
         let is_own_password = matches!(self, Self::Alter(name, None, Some(_)) if name == caller);
         if is_own_password { Permission { role: OperatorRole::Viewer, ..of_spec } } else { of_spec }

@@ -8,24 +8,23 @@ use axum::extract::{ConnectInfo, Request};
 use axum::serve::{IncomingStream, Listener};
 use futures::future::{BoxFuture, MaybeDone};
 use quorate_console::HttpPeer;
-use std::collections::VecDeque;
+use quorate_transport::places::{Party, Place, Places};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 pub struct LimitedListener {
     listener: TcpListener,
-    max_connections: usize,
+    places: Arc<Places>,
     idle_limit: Duration,
     certificate: CertificateSlot,
-    /// Oldest first. Dropping a sender closes its connection.
-    open: VecDeque<(oneshot::Sender<()>, HttpPeer)>,
 }
 
 impl LimitedListener {
@@ -35,7 +34,9 @@ impl LimitedListener {
         idle_limit: Duration,
         certificate: CertificateSlot,
     ) -> Self {
-        LimitedListener { listener, max_connections, idle_limit, certificate, open: VecDeque::new() }
+        // With a grace, silent connections would fail the health checks from their own address.
+        let places = Places::with_grace(max_connections, Duration::ZERO);
+        LimitedListener { listener, places, idle_limit, certificate }
     }
 }
 
@@ -44,21 +45,29 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (LimitedConnection, SocketAddr) {
-        let (tcp, address) = Listener::accept(&mut self.listener).await;
-        let _ = tcp.set_nodelay(true);
-        self.open.retain(|(connection, _)| !connection.is_closed());
-        // Refusing the newest instead would let silent connections fail every health check.
-        if self.open.len() >= self.max_connections
-            && let Some(oldest) = self.open.iter().position(|(_, peer)| !peer.is_working())
-        {
-            self.open.remove(oldest);
+        loop {
+            // This lets an evicted connection close before the next takes a descriptor.
             tokio::task::yield_now().await;
+            let (tcp, address) = Listener::accept(&mut self.listener).await;
+            let _ = tcp.set_nodelay(true);
+            let peer = HttpPeer::new(address);
+            let party = Party::at(Some(address.ip()));
+            let Some(place) = self.places.take_for(party, Some(Arc::new(peer.clone())), Instant::now())
+            else {
+                continue;
+            };
+            let connection = LimitedConnection {
+                stream: MaybeDone::Future(
+                    Box::pin(negotiate(tcp, self.certificate.clone(), peer.clone())) as _
+                ),
+                peer,
+                evicted: Box::pin(place.lost.clone().cancelled_owned()),
+                _place: place,
+                idle_limit: self.idle_limit,
+                idle: Box::pin(sleep(self.idle_limit)),
+            };
+            return (connection, address);
         }
-        let ((keep, evicted), peer) = (oneshot::channel(), HttpPeer::new(address));
-        self.open.push_back((keep, peer.clone()));
-        let stream = MaybeDone::Future(Box::pin(negotiate(tcp, self.certificate.clone(), peer.clone())) as _);
-        let idle_limit = self.idle_limit;
-        (LimitedConnection { stream, peer, evicted, idle_limit, idle: Box::pin(sleep(idle_limit)) }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -89,7 +98,8 @@ impl PeerInfo {
 pub struct LimitedConnection {
     stream: MaybeDone<BoxFuture<'static, io::Result<Box<dyn HttpStream>>>>,
     peer: HttpPeer,
-    evicted: oneshot::Receiver<()>,
+    _place: Place,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     idle_limit: Duration,
     /// Only a response restarts it, so a request that trickles in times out too.
     idle: Pin<Box<Sleep>>,
@@ -100,7 +110,7 @@ impl LimitedConnection {
         if self.peer.take_work() {
             self.idle.as_mut().reset(Instant::now() + self.idle_limit);
         }
-        let evicted = self.evicted.is_terminated() || Pin::new(&mut self.evicted).poll(cx).is_ready();
+        let evicted = self.evicted.as_mut().poll(cx).is_ready();
         if evicted || self.idle.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

@@ -7,7 +7,7 @@ use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
 use crate::link::{BUFFER_BYTES, CallLanes, MAX_CALLS_IN_FLIGHT};
 use crate::message::{MAX_PREFACE_BYTES, Preface, RpcRequest, RpcResponse};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
-use crate::places::{Place, Places};
+use crate::places::{Party, Place, Places};
 use crate::read_ahead::ReadAhead;
 use crate::region::RegionHandler;
 use crate::verify::{ENROLMENT_ALPN, REGION_ALPN};
@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use tokio_util::sync::CancellationToken;
 
-/// Limit of concurrent incoming connections of all kinds.
+/// Limit of concurrent incoming connections of nodes and paired regions.
 const MAX_CONNECTIONS: usize = 65_536;
-/// Those among them that are not known to be a node's.
+/// Limit of all other incoming connections.
 const MAX_STRANGERS: usize = 2_048;
 /// Time allowed for the TLS handshake and the preface.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts until `stop`.
 pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let of_peers = Places::for_sessions(MAX_CONNECTIONS);
     let places = Places::new(MAX_STRANGERS);
     // Dropping the set closes the remaining connections.
     let mut connections = JoinSet::new();
@@ -56,14 +56,10 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
             }
         };
         let Some(place) = places.take(Some(address.ip()), Instant::now()) else { continue };
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            tracing::warn!(node = %peers.me(), limit = MAX_CONNECTIONS, "too many connections; refused one");
-            continue;
-        };
+        let of_peers = of_peers.clone();
         let peers = peers.clone();
         connections.spawn(async move {
-            let _permit = permit;
-            match serve_connection(&peers, tcp, place).await {
+            match serve_connection(&peers, tcp, place, &of_peers).await {
                 Ok(()) => {}
                 // Callers ask several nodes at once and hang up on the slower ones.
                 Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {}
@@ -73,22 +69,39 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
     }
 }
 
-async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream, place: Place) -> io::Result<()> {
+async fn serve_connection(
+    peers: &Arc<Peers>,
+    tcp: TcpStream,
+    place: Place,
+    of_peers: &Arc<Places>,
+) -> io::Result<()> {
     let admitted = place.lost.run_until_cancelled(admit(peers, tcp)).await;
     drop(place);
-    match admitted.transpose()?.flatten() {
-        Some(Admitted::Node(from, preface, stream)) => {
+    let Some(admitted) = admitted.transpose()?.flatten() else { return Ok(()) };
+    let party = match &admitted {
+        Admitted::Node(from, ..) => Party::Node(*from),
+        Admitted::Region(_, key, _) => Party::Region(*key),
+    };
+    let Some(place) = of_peers.take_for(party, None, Instant::now()) else {
+        tracing::warn!(node = %peers.me(), limit = MAX_CONNECTIONS, "too many connections; refused one");
+        return Ok(());
+    };
+    place.lost.run_until_cancelled(Box::pin(serve_admitted(peers, admitted))).await;
+    Ok(())
+}
+
+async fn serve_admitted(peers: &Arc<Peers>, admitted: Admitted) {
+    match admitted {
+        Admitted::Node(from, preface, stream) => {
             peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
         }
-        Some(Admitted::Region(handler, key, stream)) => {
+        Admitted::Region(handler, key, stream) => {
             on_streams(peers, stream, move |stream| async move {
                 handler.serve(key, PeerStream::own(stream)).await
             })
             .await;
         }
-        None => {}
     }
-    Ok(())
 }
 
 enum Admitted {

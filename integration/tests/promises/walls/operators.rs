@@ -3,7 +3,6 @@
 use super::{logged, three_nodes};
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait, with_cluster};
 
 #[test]
@@ -65,6 +64,7 @@ pub async fn orders_are_checked_and_recorded(cluster: &Cluster) -> anyhow::Resul
 
     admin.rows("ALTER OPERATOR vera ROLE admin; DROP OPERATOR otto").await?;
     vera.rows("CREATE TIER t").await?;
-    expect_sqlstate(otto.session.value("SHOW NODES").await, "28000", "a dropped operator")?;
+    let end = otto.session.wait_end(HEAL_LIMIT).await?;
+    ensure!(end.code.as_deref() == Some("28000"), "a dropped operator: {end:?}");
     Ok(())
 }
