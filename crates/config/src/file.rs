@@ -98,7 +98,7 @@ pub struct Listen {
     pub admin: SocketAddr,
     /// For other nodes, over both TCP and UDP.
     pub peer: SocketAddr,
-    /// For `/healthz`, `/livez` and `/metrics`, without authentication.
+    /// For `/healthz`, `/livez`, `/metrics`, the console and the API.
     pub http: SocketAddr,
     /// Addresses and networks of load balancers. Their connections to the client and admin ports must begin with a PROXY
     /// header of version 2, and count as those of the client that it names.

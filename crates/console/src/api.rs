@@ -27,7 +27,7 @@ struct ApiRequest {
     parameters: Vec<Value>,
 }
 
-fn credentials(headers: &HeaderMap) -> Option<HttpCredentials> {
+pub fn credentials(headers: &HeaderMap) -> Option<HttpCredentials> {
     let (scheme, value) = header(headers, "authorization")?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(HttpCredentials::Token(value.trim().to_owned()));

@@ -1,8 +1,8 @@
-//! What every request must pass before its login is looked at: TLS or loopback, its origin, and its size.
+//! What every request must pass before its login is looked at: its address, TLS or loopback, its origin, and its size.
 
 use crate::answer::StatementAnswer;
 use crate::peer::HttpPeer;
-use crate::state::ConsoleSlot;
+use crate::state::{Console, ConsoleSlot};
 use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -10,6 +10,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+use quorate_model::settings::ADMIN_ALLOW;
 use quorate_model::{SqlError, TlsRule};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -73,6 +74,16 @@ fn is_local_name(headers: &HeaderMap) -> bool {
     })
 }
 
+pub fn unencrypted() -> SqlError {
+    SqlError::login_refused("this connection is not encrypted, and TLS is required")
+        .hint("Use https:// with this same port.")
+}
+
+pub fn admits_plaintext(console: &Console, peer: &HttpPeer) -> bool {
+    let is_loopback = peer.address.ip().to_canonical().is_loopback();
+    console.admin.tls_rule().max(TlsRule::Remote).admits_plaintext(is_loopback)
+}
+
 pub async fn admit(
     State(slot): State<ConsoleSlot>,
     Extension(peer): Extension<HttpPeer>,
@@ -83,24 +94,25 @@ pub async fn admit(
         (request.uri().path_and_query().map_or("", |path| path.as_str()), request.headers());
     let is_api = path.starts_with("/api/");
     let is_page = !is_api && request.method() == Method::GET;
-    let is_loopback = peer.address.ip().to_canonical().is_loopback();
-    let unencrypted = || SqlError::login_refused("this connection is not encrypted, and TLS is required");
-    let admitted = match slot.0.get() {
-        None => Err(SqlError::unavailable("this node is starting").hint("Try again, or ask another node.")),
+    let console = slot
+        .admit(&peer)
+        .and_then(|console| console.admin.check_http_address(&ADMIN_ALLOW, peer.address).map(|()| console));
+    let admitted = match console {
+        Err(refusal) => Err(refusal),
         _ if path.len() > MAX_PATH_BYTES => {
             Err(SqlError::too_large(format!("an address has at most {MAX_PATH_BYTES} bytes")))
         }
-        Some(console) if peer.is_encrypted() => Ok(console),
-        Some(console) if !console.admin.tls_rule().max(TlsRule::Remote).admits_plaintext(is_loopback) => {
+        Ok(console) if peer.is_encrypted() => Ok(console),
+        Ok(console) if !admits_plaintext(console, &peer) => {
             if let Some(host) = host(headers).filter(|_| is_page) {
                 return Redirect::temporary(&format!("https://{host}{path}")).into_response();
             }
-            Err(unencrypted().hint("Use https:// with this same port."))
+            Err(unencrypted())
         }
-        Some(_) if !is_local_name(headers) => {
+        Ok(_) if !is_local_name(headers) => {
             Err(unencrypted().hint("Use https:// with this same port, or the host name localhost."))
         }
-        Some(console) => Ok(console),
+        Ok(console) => Ok(console),
     };
     let mut response =
         match admitted.and_then(|console| check_origin(headers, is_page).map(|()| console.clone())) {

@@ -4,6 +4,7 @@
 mod answer;
 mod api;
 mod guard;
+pub mod monitoring;
 mod openapi;
 mod pages;
 mod peer;

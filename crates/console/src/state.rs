@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use quorate_admin::AdminServer;
 use quorate_admin::auth::AdminCaller;
 use quorate_model::SqlError;
+use quorate_model::settings::HTTP_ALLOW;
 use quorate_transport::places::{Party, Place, Places};
 use std::sync::{Arc, OnceLock};
 
@@ -18,6 +19,15 @@ const MAX_WORKING_OF_LOGIN: usize = 32;
 pub struct ConsoleSlot(pub(crate) Arc<OnceLock<Arc<Console>>>);
 
 impl ConsoleSlot {
+    /// Applies `http_allow`. A node that is starting has not read that rule yet, and admits nobody.
+    pub(crate) fn admit(&self, peer: &HttpPeer) -> Result<&Arc<Console>, SqlError> {
+        let starting =
+            || SqlError::unavailable("this node is starting").hint("Try again, or ask another node.");
+        let console = self.0.get().ok_or_else(starting)?;
+        console.admin.check_http_address(&HTTP_ALLOW, peer.address)?;
+        Ok(console)
+    }
+
     pub fn open(&self, admin: Arc<AdminServer>) {
         self.0.get_or_init(|| {
             Arc::new(Console {

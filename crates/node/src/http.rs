@@ -1,4 +1,4 @@
-//! The HTTP port. Health and metrics need no login, so they show no secrets. The console and the API check their own.
+//! The HTTP port. Health and metrics need no login by default, so they show no secrets. The console and the API check their own.
 
 mod client;
 mod limits;
@@ -13,10 +13,12 @@ use crate::watchdog::Watchdog;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing;
 use limits::{LimitedListener, PeerInfo};
 use quorate_console::ConsoleSlot;
+use quorate_console::monitoring::{guard_health, guard_metrics};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,13 +48,17 @@ pub struct HealthPage {
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
+    let scrapes = Router::new()
+        .route("/metrics", routing::get(metrics))
+        .route("/metrics/postgres", routing::get(postgres_metrics))
+        .route_layer(from_fn_with_state(health.console.clone(), guard_metrics));
     let router = Router::new()
         .route("/", routing::get(index))
         .route("/healthz", routing::get(healthz))
         .route("/owner/{server}", routing::get(owner))
         .route("/livez", routing::get(livez))
-        .route("/metrics", routing::get(metrics))
-        .route("/metrics/postgres", routing::get(postgres_metrics))
+        .route_layer(from_fn_with_state(health.console.clone(), guard_health))
+        .merge(scrapes)
         .with_state(health.clone())
         .merge(quorate_console::router(health.console))
         .layer(axum::middleware::map_request(PeerInfo::pass_on))

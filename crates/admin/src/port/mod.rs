@@ -1,5 +1,6 @@
 //! The admin port: logins and PostgreSQL's protocol. No other module knows pgwire.
 
+mod address_rules;
 pub mod encoding;
 mod prepared;
 pub mod server;

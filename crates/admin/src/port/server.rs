@@ -1,6 +1,7 @@
 //! The admin port's listeners and its login. The login is the client port's, which buffers next to nothing; pgwire gets
 //! only connections that have passed it.
 
+use super::address_rules::check_address;
 use super::session::AdminSessions;
 use crate::auth::{AdminCaller, AdminLogin, HttpCredentials, TOKEN_PREFIX};
 use crate::context::AdminContext;
@@ -8,6 +9,7 @@ use crate::execute::Executor;
 use crate::identity::{DATABASE, PGBOUNCER_DATABASE};
 use crate::statements::passwords::MAX_PASSWORD_BYTES;
 use futures::future::BoxFuture;
+use quorate_model::settings::{ADMIN_ALLOW, Setting};
 use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
 use quorate_proxy::codec::startup::Startup;
@@ -77,6 +79,13 @@ impl AdminServer {
         let (map, of_node) = (self.context.map(), self.port.rules.tls_rule);
         // A node that has not read the map yet does not know the cluster's rule.
         if map.nodes.is_empty() { of_node.unwrap_or(TlsRule::Remote) } else { map.tls_rule(of_node, None) }
+    }
+
+    /// The HTTP port takes no PROXY header, so the address of a load balancer's client is unknown there.
+    pub fn check_http_address(&self, rule: &Setting, peer: SocketAddr) -> Result<(), SqlError> {
+        let address = Some(peer.ip().to_canonical());
+        let is_balancer = self.port.rules.balancers.as_ref().is_some_and(|all| all.admits(address));
+        check_address(&self.context.map(), rule, address.filter(|_| !is_balancer))
     }
 
     /// Its failures count together with those at the port.
@@ -204,6 +213,7 @@ impl AdminServer {
             Some(uid) => (AdminCaller::trusted(format!("uid {uid}")), &self.of_socket),
             None => {
                 let (map, rule) = (self.context.map(), self.tls_rule());
+                check_address(&map, &ADMIN_ALLOW, visitor.ip())?;
                 visitor.check_tls(rule)?;
                 let (login, replaced) = self.login.borrow().clone();
                 let (caller, verifier) = login.identify(&map, &startup.user, visitor.address);

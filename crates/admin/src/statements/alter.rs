@@ -12,7 +12,8 @@ use crate::unlogged;
 use quorate_model::capacity::new_revision;
 use quorate_model::parameters::{self, ParameterChanges};
 use quorate_model::settings::{
-    BALANCE, COPIES, COPY_RATE, EXTENSIONS, FAILOVER, MEMORY, Setting, SettingGroup, SettingScope, TLS,
+    ADMIN_ALLOW, BALANCE, COPIES, COPY_RATE, EXTENSIONS, FAILOVER, MEMORY, METRICS_AUTH, Setting,
+    SettingGroup, SettingScope, TLS,
 };
 use quorate_model::tenants::extensions::PRELOADED;
 use quorate_model::{
@@ -235,6 +236,12 @@ impl AdminStatement for AlterSettings {
                 _ if **setting == TLS => "the rule applies to new logins; SHOW SESSIONS tells who has no TLS",
                 _ if **setting == FAILOVER && value.as_deref() == Some("suspended") => {
                     "a lost primary is not replaced until RESET failover; quorate status shows this"
+                }
+                _ if **setting == ADMIN_ALLOW => {
+                    "open sessions of the admin port stay, so try a new login now; a node's socket always works"
+                }
+                _ if **setting == METRICS_AUTH && value.as_deref() == Some("token") => {
+                    "scrapes now need a token of CREATE API TOKEN, and https from other machines"
                 }
                 _ if **setting == COPIES => "databases that exist keep their number of copies",
                 _ if **setting == COPY_RATE => "a copy that has begun keeps its rate",

@@ -63,6 +63,12 @@ settings! {
     CLIENT_CA "client_ca": Certificates = "", SERVER, Access;
     /// Who must use TLS: nobody, clients of other machines, everybody, or everybody with channel binding.
     TLS "tls": Choice(&["optional", "remote", "required", "bound"]) = "remote", &[Cluster, Server], Access;
+    /// The addresses that may use the admin port, the console and the API. A node's socket always works.
+    ADMIN_ALLOW "admin_allow": Networks = "all", CLUSTER, Access, needs AccessControl;
+    /// The addresses that may use the HTTP port. Others get only the status codes of health checks.
+    HTTP_ALLOW "http_allow": Networks = "all", CLUSTER, Access, needs AccessControl;
+    /// Whether metrics need an API token, of any role.
+    METRICS_AUTH "metrics_auth": Choice(&["none", "token"]) = "none", CLUSTER, Access, needs AccessControl;
     /// The server's admin login may create databases until it has this many.
     MAX_DATABASES "max_databases": Integer(0, u32::MAX) = "32", SERVER, Access;
     /// Further extensions that the tenant may create, of those that need a superuser.
