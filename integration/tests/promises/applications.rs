@@ -5,6 +5,7 @@ mod dropped;
 mod extensions;
 pub mod rights;
 pub mod roles;
+mod signals;
 
 use anyhow::{Context, ensure};
 use quorate_integration::sql::{TestSession, expect_sqlstate};
@@ -33,7 +34,8 @@ fn a_server_has_databases_roles_and_extensions_and_takes_a_drop_back() {
         session.run("DROP DATABASE other WITH (FORCE)").await?;
         expect_sqlstate(other.connect().await, "3D000", "a dropped database")?;
         cluster.admin().await?.rows("UNDROP DATABASE demo.other").await?;
-        expect(&other.session().await?, "SELECT name FROM office.towns", "Köln").await
+        expect(&other.session().await?, "SELECT name FROM office.towns", "Köln").await?;
+        signals::carry_nothing_else(cluster).await.context("signals")
     });
 }
 

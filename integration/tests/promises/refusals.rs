@@ -4,7 +4,9 @@
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, size, wait, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, size, wait, with_cluster,
+};
 use std::time::{Duration, Instant};
 
 const FULL: usize = 5;
@@ -40,6 +42,17 @@ async fn full_node(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(session.value("SELECT 1").await?.as_deref() == Some("1"), "a session of a full node");
     }
     cluster.nodes()[1].app().session().await.context("another node is not full")?;
+
+    let admin = cluster.admin().await?;
+    admin.rows("CREATE SERVER other ADMIN other PASSWORD 'other'").await?;
+    admin.run_operation("CREATE DATABASE other.shop", HEAL_LIMIT).await?;
+    sessions[0].run("BEGIN; SELECT 1").await?;
+    let _other =
+        Endpoint::new(port.port, "other", "other", "shop").session().await.context("another tenant")?;
+    let end = sessions[1].wait_end(HEAL_LIMIT).await.context("the oldest idle session")?;
+    ensure!(end.code.as_deref() == Some("57P01") && end.text.contains("full node"), "{end:?}");
+    sessions[0].run("COMMIT").await?;
+    expect_sqlstate(port.connect().await, "53300", "the tenant with the most sessions")?;
     drop(sessions.pop());
     wait::until("a free session slot", HEAL_LIMIT, async || {
         Ok(port.connect().await.map_err(|e| e.to_string()))

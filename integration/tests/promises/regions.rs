@@ -26,6 +26,20 @@ async fn check_health_paths(regions: &LocalRegions, owner: RegionSide) -> anyhow
     Ok(())
 }
 
+async fn owner_kills_a_session_of_the_follower(regions: &LocalRegions) -> anyhow::Result<()> {
+    let follower = regions.cluster(West).nodes()[0].app();
+    let session =
+        wait::until("a login at the follower", SETTLE_LIMIT, async || Ok(follower.connect().await)).await?;
+    let pid = session.value("SELECT pg_backend_pid()").await?.context("a pid")?;
+    let owner = regions.admin(East).await?;
+    let carried = [("pid", pid.as_str()), ("application", "(other region)")];
+    owner.until_row("SHOW SESSIONS", &carried, SETTLE_LIMIT).await?;
+    owner.rows("KILL SESSIONS OF demo").await?;
+    let end = session.wait_end(SETTLE_LIMIT).await?;
+    ensure!(end.code.as_deref() == Some("57P01"), "{end:?}");
+    Ok(())
+}
+
 #[test]
 fn a_server_switches_its_region_and_survives_its_loss() {
     with_regions(ClusterOptions::default(), async |regions| {
@@ -45,6 +59,7 @@ fn a_server_switches_its_region_and_survives_its_loss() {
             })
         })
         .await?;
+        owner_kills_a_session_of_the_follower(regions).await?;
         let (idle, mut report) = (
             [regions.app(East).session().await?, regions.app(West).session().await?],
             FaultReport::default(),

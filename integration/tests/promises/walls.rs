@@ -1,8 +1,10 @@
 //! Promise: no tenant, no node and no stranger can hurt the others.
 
+mod backends;
 mod nodes;
 mod operators;
 mod passwords;
+mod ports;
 mod strangers;
 pub mod tenants;
 
@@ -26,6 +28,9 @@ fn operators_tenants_and_strangers_get_only_what_is_theirs() {
         passwords::guesses(cluster).await.context("guesses")?;
         tenants::role_is_confined(&cluster.nodes()[0].app()).await.context("a tenant's role")?;
         strangers::are_turned_away_at_once(cluster).await.context("strangers")?;
+        backends::end_with_a_kill(cluster).await.context("stubborn statements")?;
+        ports::are_shared(cluster).await.context("crowded ports")?;
+        ports::follow_their_rules(cluster).await.context("address rules")?;
         if !binaries::is_root() {
             eprintln!("a tenant's user is left out: only root can run instances as several users");
             return Ok(());

@@ -58,6 +58,12 @@ fn jobs_of_pg_cron_run_and_pgaudit_pins_no_session() {
         session.run("TRUNCATE ticks").await?;
         let ticked = async || Ok(session.value("SELECT min(who) FROM ticks").await?.ok_or(()));
         ensure!(wait::until("the job runs", Duration::from_secs(150), ticked).await? == "demo");
+        session.run("SELECT cron.schedule('tick', '* * * * *', 'SELECT pg_sleep(600)')").await?;
+        let slow = [("application", "(pg_cron)"), ("statement", "pg_sleep")];
+        let job = admin.until_row("SHOW SESSIONS OF demo", &slow, Duration::from_secs(150)).await?;
+        admin.rows(&format!("KILL SESSION {}", job.text("session")?)).await?;
+        let running = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {}", job.text("pid")?);
+        expect(&session, &running, "0").await?;
         expect(&session, "SELECT cron.unschedule('tick')", "t").await
     });
 }

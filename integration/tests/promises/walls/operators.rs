@@ -34,6 +34,7 @@ pub async fn orders_are_checked_and_recorded(cluster: &Cluster) -> anyhow::Resul
     vera.nodes().await?;
     ensure!(vera.expect_error(&switch).await?.0 == "42501");
     ensure!(otto.expect_error("DROP DATABASE demo.app").await?.0 == "42501");
+    ensure!(otto.expect_error("CREATE DATABASE demo.x SET extensions = 'dblink'").await?.0 == "42501");
     otto.expect_error("SWITCHOVER DATABASE demo.nothing").await?;
     otto.run_operation(&switch, HEAL_LIMIT).await?;
 
@@ -42,6 +43,7 @@ pub async fn orders_are_checked_and_recorded(cluster: &Cluster) -> anyhow::Resul
         "admin 127.0.0.1 CREATE OPERATOR otto ROLE operator PASSWORD '…' done",
         "vera 127.0.0.1 SWITCHOVER DATABASE demo.app denied",
         "otto 127.0.0.1 DROP DATABASE demo.app denied",
+        "otto 127.0.0.1 CREATE DATABASE demo.x SET extensions = 'dblink' denied",
         "otto 127.0.0.1 SWITCHOVER DATABASE demo.nothing failed: ",
         "otto 127.0.0.1 SWITCHOVER DATABASE demo.app began op",
     ];

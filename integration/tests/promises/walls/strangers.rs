@@ -18,7 +18,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+pub const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 pub const BALANCER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
 const LOGIN_S: u64 = 8;
 const STORM: usize = 2_000;
@@ -27,14 +27,14 @@ const ADMIN_PLACES: usize = 256;
 
 /// How a client reaches a port.
 #[derive(Clone, Copy)]
-enum Approach {
+pub enum Approach {
     From(Ipv4Addr),
     /// The address is only named in the balancer's header.
     Balanced([u8; 4]),
 }
 
 impl Approach {
-    async fn open(self, port: u16) -> anyhow::Result<TcpStream> {
+    pub async fn open(self, port: u16) -> anyhow::Result<TcpStream> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((if let Approach::From(address) = self { address } else { BALANCER }, 0).into())?;
         let mut stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await?;
@@ -45,7 +45,7 @@ impl Approach {
         Ok(stream)
     }
 
-    async fn log_in(self, at: &Endpoint) -> Result<(), tokio_postgres::Error> {
+    pub async fn log_in(self, at: &Endpoint) -> Result<(), tokio_postgres::Error> {
         let config: tokio_postgres::Config = at.url().parse()?;
         config.connect_raw(self.open(at.port).await.unwrap(), tokio_postgres::NoTls).await.map(drop)
     }

@@ -1,0 +1,59 @@
+//! A statement that catches every cancel is listed and can be killed, with or without its client.
+
+use anyhow::{Context, ensure};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, nemesis, wait, with_cluster};
+use tokio_postgres::NoTls;
+
+const STUBBORN: &str = "DO $$ BEGIN LOOP BEGIN PERFORM pg_sleep(600); \
+    EXCEPTION WHEN query_canceled THEN NULL; END; END LOOP; END $$";
+
+pub async fn end_with_a_kill(cluster: &Cluster) -> anyhow::Result<()> {
+    let admin = cluster.admin().await?;
+    let view = admin.database(DEMO_DATABASE).await?;
+    let local = cluster.node(&view.primary()?.node)?.app();
+    let remote = cluster.others(&view.primary()?.node)[0].app();
+    let observer = local.session().await?;
+    for (port, leaves) in [(&local, false), (&local, true), (&remote, false), (&remote, true)] {
+        let (client, connection) = tokio_postgres::connect(&port.url(), NoTls).await?;
+        let connection = tokio::spawn(connection);
+        let running = tokio::spawn(async move { client.batch_execute(STUBBORN).await });
+        let row = admin.until_row("SHOW SESSIONS", &[("wait_event", "PgSleep")], HEAL_LIMIT).await?;
+        let pid = row.text("pid")?;
+        if leaves {
+            connection.abort();
+        }
+        let killed = admin.rows(&format!("KILL SESSION {}", row.text("session")?)).await?;
+        ensure!(killed[0].text("killed")? == "1", "{killed:?}");
+        ensure!(running.await?.is_err());
+        let state = format!("SELECT state FROM pg_stat_activity WHERE pid = {pid}");
+        let has_exited = async || Ok(observer.value(&state).await?.map_or(Ok(()), Err));
+        wait::until("the backend exits", HEAL_LIMIT, has_exited).await.with_context(|| format!("{row:?}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_statement_whose_entry_node_is_lost_is_listed_and_killed() {
+    with_cluster(super::three_nodes(), async |cluster| {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let primary = cluster.node(&view.primary()?.node)?;
+        let entry = cluster.others(&primary.name)[0].clone();
+        let admin = AdminClient::open([primary]).await?;
+        let session = entry.app().session().await?;
+        tokio::spawn(async move { session.run(STUBBORN).await });
+        admin.until_row("SHOW SESSIONS", &[("wait_event", "PgSleep")], HEAL_LIMIT).await?;
+        nemesis::kill_node(cluster, &entry.name)?;
+
+        let detached = [("role", "demo"), ("application", "(no client)"), ("wait_event", "PgSleep")];
+        let row = admin.until_row("SHOW SESSIONS OF demo.app", &detached, HEAL_LIMIT).await?;
+        for (role, killed) in [("nobody", "0"), ("demo", "1")] {
+            let rows = admin.rows(&format!("KILL SESSIONS OF demo ROLE {role}")).await?;
+            ensure!(rows[0].text("killed")? == killed, "{role}: {rows:?}");
+        }
+        let state = format!("SELECT state FROM pg_stat_activity WHERE pid = {}", row.text("pid")?);
+        ensure!(primary.app().session().await?.value(&state).await?.is_none());
+        Ok(())
+    });
+}
