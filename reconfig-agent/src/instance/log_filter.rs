@@ -1,8 +1,9 @@
 //! Decides what of a PostgreSQL message is kept in the log. Pure.
 //!
 //! Errors quote a tenant's data. So only those are kept that an operator must know of, and only their first part, unless
-//! the operator has asked for all. PostgreSQL can filter by severity only.
+//! the operator has asked for all. PostgreSQL can filter by severity only. What may be a secret is always hidden.
 
+use quorate_sql::secrets::hide_in_log;
 use std::fmt::Write;
 
 /// In the log, it comes before the severity of all that a session's process writes.
@@ -109,7 +110,7 @@ pub fn filter(message: &str, daemon_role: &str, keeps_errors: bool, out: &mut St
     };
     let is_harmless = |part: &str| part.starts_with("HINT:") || part.starts_with("CONTEXT:  automatic ");
     for (_, part) in parts.iter().enumerate().filter(|(at, part)| *at == 0 || is_whole || is_harmless(part)) {
-        let _ = writeln!(out, "{}] {who}{part}", prefix.time_and_pid);
+        let _ = writeln!(out, "{}] {who}{}", prefix.time_and_pid, hide_in_log(part));
     }
 }
 

@@ -108,7 +108,8 @@ impl Instance {
 
     /// The whole lines in the last bytes of PostgreSQL's log. Blocking.
     pub fn end_of_log(&self, bytes: u64) -> String {
-        without_statements(&super::process::end_of_log(&self.inner.paths.log, 0, bytes).unwrap_or_default())
+        let log = super::process::end_of_log(&self.inner.paths.log, 0, bytes).unwrap_or_default();
+        without_secrets(&without_statements(&log))
     }
 
     /// The standbys that stream from this instance.
@@ -230,6 +231,13 @@ impl Inner {
     }
 }
 
+/// The file may have lines from release 0.9, which hid no secrets.
+fn without_secrets(log: &str) -> String {
+    let lines = Vec::from_iter(log.lines());
+    let parts = lines.chunk_by(|_, next| next.starts_with('\t'));
+    parts.map(|part| quorate_sql::secrets::hide_in_log(&part.join("\n")) + "\n").collect()
+}
+
 /// After a crash the postmaster logs the backend's statement, which may hold a password. Its further lines begin with a
 /// tab, and the text may begin among them.
 fn without_statements(log: &str) -> String {
@@ -248,6 +256,12 @@ fn without_statements(log: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_secret_in_an_old_log_stays_on_its_node() {
+        let log = "1 LOG:  statement: SELECT 'a\n\tb'\n2 LOG:  ready\n";
+        assert_eq!(super::without_secrets(log), "1 LOG:  statement: SELECT '…'\n2 LOG:  ready\n");
+    }
+
     #[test]
     fn the_statement_of_a_crash_stays_on_its_node() {
         let log = "\tsecret\n1 DETAIL:  Failed process was running: ALTER\n\tsecret\n2 LOG:  a\n\tb\n";
