@@ -169,6 +169,15 @@ impl SessionControl {
         let _ = self.0.cancels.other_region().set(region);
     }
 
+    /// Later calls are ignored.
+    pub fn set_audit_trail(&self, trail: quorate_audit::AuditTrail) {
+        let _ = self.0.audit_trail.set(trail);
+    }
+
+    pub fn audit_trail(&self) -> Option<quorate_audit::AuditTrail> {
+        self.0.audit_trail.get().cloned()
+    }
+
     /// For a session that has entered in another region: asks the gate on a node of this one.
     pub fn ask_gate(
         &self,

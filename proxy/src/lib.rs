@@ -43,6 +43,7 @@ mod scheduling;
 pub mod scram;
 mod server_agent;
 mod session;
+mod session_audit;
 mod session_facts;
 mod session_handle;
 mod tls;

@@ -1,13 +1,15 @@
-//! Audit records: each is logged at once, and stored in the map as soon as that can be changed.
+//! Audit records of operators. Each goes to the trail. A change is also logged, and its beginning is stored in the map
+//! for `SHOW EVENTS`.
 
-use super::auth::{AdminCaller, TOKEN_PREFIX};
+use super::auth::AdminCaller;
 use super::context::AdminContext;
-use super::language::lexer::{AdminToken, Lexeme};
-use super::language::quote;
 use super::result::{ResultValue, StatementResult};
+use super::secrets::looks_secret;
 use super::statement::OPERATION_COLUMNS;
+use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
 use quorate_model::access::{AuditOutcome, AuditRecord, MAX_AUDIT_RECORDS};
 use quorate_model::{AccessCommand, Command, OperationId, SqlError};
+use quorate_proxy::sql::secrets::HIDDEN;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -15,19 +17,20 @@ use tokio::task::JoinHandle;
 
 /// How long a statement's result waits for its record, so that the next SHOW EVENTS has it.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Of a recorded statement.
+/// The length of a statement in the map, and of other texts on one line.
 const MAX_CHARS: usize = 300;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct AuditLog {
     context: Arc<dyn AdminContext>,
-    /// For records that wait for a majority. Further ones are in the log only.
+    /// For records that wait for a majority. Further ones do not reach the map.
     slots: Arc<Semaphore>,
 }
 
 /// The record of a statement that runs. If it is dropped, it was interrupted.
 pub struct AuditEntry {
     log: Arc<AuditLog>,
+    kind: AuditKind,
     record: Option<AuditRecord>,
 }
 
@@ -36,7 +39,32 @@ impl AuditLog {
         Arc::new(AuditLog { context, slots: Arc::new(Semaphore::new(MAX_AUDIT_RECORDS)) })
     }
 
-    pub fn begin(self: &Arc<Self>, caller: &AdminCaller, statement: &str, is_minor: bool) -> AuditEntry {
+    fn record(&self, event: AuditEvent) -> bool {
+        self.context.audit_trail().is_none_or(|trail| trail.record(event))
+    }
+
+    async fn until_copied(&self, limit: Duration) -> bool {
+        let Some(trail) = self.context.audit_trail() else { return true };
+        trail.until_copied(limit).await
+    }
+
+    /// Records a statement that has not run, because it does not parse or its login has ended.
+    pub fn record_refusal(&self, caller: &AdminCaller, statement: &str, error: &SqlError) {
+        self.record(event(AuditKind::Refused, caller, statement, &format!("failed: {}", error.code)));
+    }
+
+    pub async fn record_read(&self, caller: &AdminCaller, statement: &str) {
+        tracing::info!(operator = caller.name, client = caller.client(), statement, "an operator reads");
+        self.record(event(AuditKind::Read, caller, statement, "started"));
+        self.until_copied(AuditTrail::START_WAIT).await;
+    }
+
+    pub async fn begin(
+        self: &Arc<Self>,
+        caller: &AdminCaller,
+        statement: &str,
+        kind: AuditKind,
+    ) -> AuditEntry {
         // The daemon may end before the statement does.
         tracing::info!(operator = caller.name, client = caller.client(), statement, "an order begins");
         let record = AuditRecord {
@@ -48,9 +76,14 @@ impl AuditLog {
             client: caller.client(),
             statement: statement.to_owned(),
             outcome: AuditOutcome::Interrupted,
-            is_minor,
+            is_minor: kind != AuditKind::Change,
         };
-        AuditEntry { log: self.clone(), record: Some(record) }
+        let entry = AuditEntry { log: self.clone(), kind, record: Some(record) };
+        if kind != AuditKind::Refused {
+            self.record(event(kind, caller, statement, "started"));
+            self.until_copied(AuditTrail::START_WAIT).await;
+        }
+        entry
     }
 
     fn write(&self, mut record: AuditRecord) -> Option<JoinHandle<()>> {
@@ -58,6 +91,7 @@ impl AuditLog {
         record.took_ms = context.now_ms().saturating_sub(record.at_ms);
         let AuditRecord { operator, client, statement, outcome, took_ms, .. } = &record;
         tracing::info!(operator, client, statement, outcome = outcome.to_string(), took_ms, "order");
+        record.statement = one_line(&record.statement);
         let slot = self.slots.clone().try_acquire_owned().ok()?;
         let command = Command::Access(AccessCommand::RecordOrder(record));
         let recording = async move {
@@ -72,25 +106,70 @@ impl AuditLog {
 }
 
 impl AuditEntry {
-    pub async fn end(mut self, outcome: AuditOutcome) {
-        if let Some(recording) =
-            self.record.take().and_then(|record| self.log.write(AuditRecord { outcome, ..record }))
-        {
-            let _ = tokio::time::timeout(PATIENCE, recording).await;
+    /// Shows the values that the statement's success has proved to be public.
+    pub fn set_statement(&mut self, statement: &str) {
+        if let Some(record) = &mut self.record {
+            statement.clone_into(&mut record.statement);
         }
+    }
+
+    /// Returns whether the record has reached a second node.
+    pub async fn end(mut self, outcome: AuditOutcome) -> bool {
+        let Some(record) = self.record.take() else { return true };
+        let record = AuditRecord { outcome, ..record };
+        let is_queued = self.log.record(event_of(self.kind, &record));
+        let in_map = async {
+            if let Some(recording) = self.log.write(record) {
+                let _ = tokio::time::timeout(PATIENCE, recording).await;
+            }
+        };
+        let ((), is_copied) = tokio::join!(in_map, self.log.until_copied(AuditTrail::RESULT_WAIT));
+        is_queued && is_copied
     }
 }
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
         if let Some(record) = self.record.take() {
+            self.log.record(event_of(self.kind, &record));
             self.log.write(record);
         }
     }
 }
 
-pub fn outcome(result: &Result<StatementResult, SqlError>) -> AuditOutcome {
+fn event(kind: AuditKind, caller: &AdminCaller, statement: &str, outcome: &str) -> AuditEvent {
+    AuditEvent {
+        operator: caller.name.clone(),
+        client: caller.client(),
+        statement: statement.to_owned(),
+        ..AuditEvent::new(kind, outcome)
+    }
+}
+
+fn event_of(kind: AuditKind, record: &AuditRecord) -> AuditEvent {
+    AuditEvent {
+        operator: record.operator.clone(),
+        client: record.client.clone(),
+        statement: record.statement.clone(),
+        ..AuditEvent::new(kind, &record.outcome.to_string())
+    }
+}
+
+/// Records an attempt to log in at a port. `refusal` is the SQLSTATE of a failure.
+pub fn record_login(context: &dyn AdminContext, caller: &AdminCaller, port: &str, refusal: Option<&str>) {
+    let Some(trail) = context.audit_trail() else { return };
+    let attempt = match refusal {
+        None => event(AuditKind::Login, caller, "", "done"),
+        Some(code) => event(AuditKind::FailedLogin, caller, "", &format!("failed: {code}")),
+    };
+    let operator = if looks_secret(&caller.name) { HIDDEN.to_owned() } else { one_line(&caller.name) };
+    trail.record(AuditEvent { operator, target: port.to_owned(), ..attempt });
+}
+
+pub fn outcome(result: &Result<StatementResult, SqlError>, statement: &str) -> AuditOutcome {
     match result {
+        // The message may repeat what the statement's record hides.
+        Err(error) if statement.contains(HIDDEN) => AuditOutcome::Failed(error.code.to_string()),
         Err(error) => AuditOutcome::Failed(one_line(&format!("{} {}", error.code, error.message))),
         Ok(StatementResult::Rows { columns, rows, .. }) if *columns == OPERATION_COLUMNS => {
             let id = match rows.first().and_then(|row| row.first()) {
@@ -103,63 +182,9 @@ pub fn outcome(result: &Result<StatementResult, SqlError>) -> AuditOutcome {
     }
 }
 
-/// The statement on one line, without comments and secrets.
-pub fn recorded_text(lexemes: &[Lexeme]) -> String {
-    let is_word =
-        |at: usize, word: &str| lexemes.get(at).is_some_and(|lexeme| lexeme.raw.eq_ignore_ascii_case(word));
-    let mut text = String::new();
-    for (at, lexeme) in lexemes.iter().enumerate() {
-        let before = at.checked_sub(1).map(|before| &lexemes[before].token);
-        let is_attached = matches!(lexeme.token, AdminToken::Symbol('.' | ',' | ')'))
-            || matches!(before, None | Some(AdminToken::Symbol('.' | '(')));
-        text += if is_attached { "" } else { " " };
-        text += &match &lexeme.token {
-            // Somebody may give a token in the place of its id, which has nine characters.
-            _ if at == 2 && is_word(0, "drop") && is_word(1, "token") && lexeme.raw.len() != 9 => {
-                "…".to_owned()
-            }
-            AdminToken::Word(text) | AdminToken::Quoted(text) | AdminToken::Text(text)
-                if text.contains(TOKEN_PREFIX) =>
-            {
-                "…".to_owned()
-            }
-            AdminToken::Text(_) if is_word(at.wrapping_sub(1), "password") => "'…'".to_owned(),
-            AdminToken::Text(_) if is_word(at.wrapping_sub(1), "token") && is_word(1, "region") => {
-                "'…'".to_owned()
-            }
-            AdminToken::Text(text) if text.to_ascii_uppercase().contains("AGE-SECRET-KEY-") => {
-                "'…'".to_owned()
-            }
-            AdminToken::Text(text) => quote::text(text),
-            AdminToken::Quoted(name) => quote::name(name),
-            _ => lexeme.raw.clone(),
-        };
-    }
-    one_line(&text)
-}
-
 pub fn one_line(text: &str) -> String {
     let mut line =
         String::from_iter(text.chars().take(MAX_CHARS).map(|c| if c.is_control() { ' ' } else { c }));
     line.extend(text.chars().nth(MAX_CHARS).map(|_| '…'));
     line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::language::lexer::lex;
-
-    #[test]
-    fn a_record_has_no_secret_and_one_line() {
-        let text = |statement| recorded_text(&lex(statement).unwrap());
-        assert_eq!(text("alter server s Password /* was 'old' */\n 'new'"), "alter server s Password '…'");
-        assert_eq!(text("RECOVERY KEY '# made today\nAGE-SECRET-KEY-1X'"), "RECOVERY KEY '…'");
-        assert_eq!(text("DROP API TOKEN quorate_api_ci_5f03"), "DROP API TOKEN …");
-        assert_eq!(text("GRANT SUPERUSER ON s.d REASON 'a\nb'"), "GRANT SUPERUSER ON s.d REASON 'a b'");
-        assert_eq!(
-            [text("DROP TOKEN t5f03a1c9"), text("DROP TOKEN \"a-long-secret\"")],
-            ["DROP TOKEN t5f03a1c9", "DROP TOKEN …"]
-        );
-    }
 }

@@ -85,6 +85,10 @@ pub trait AdminContext: Send + Sync + 'static {
     /// Likewise.
     fn backups(&self) -> Option<quorate_backup::Backups>;
 
+    fn audit_trail(&self) -> Option<quorate_audit::AuditTrail> {
+        None
+    }
+
     /// Nodes that a new replica may be put on: registered, and not suspected.
     fn usable_nodes(&self) -> BTreeSet<NodeId>;
     /// "leader", "follower", "learner" or "unknown".

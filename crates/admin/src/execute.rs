@@ -3,12 +3,15 @@
 use crate::audit::{self, AuditLog};
 use crate::auth::AdminCaller;
 use crate::context::AdminContext;
-use crate::parser::ParsedStatement;
+use crate::language::lexer::AdminToken;
+use crate::parser::{self, ParsedStatement};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::revocation;
 use crate::statement::StatementContext;
+use crate::statements::{STATEMENTS, StatementSpec};
 use futures::future::BoxFuture;
+use quorate_audit::AuditKind;
 use quorate_model::access::AuditOutcome;
 use quorate_model::{OperatorRole, SqlError};
 use std::sync::Arc;
@@ -39,6 +42,35 @@ impl Executor {
         Box::pin(revocation::until_revoked(self.context.as_ref(), caller))
     }
 
+    /// Like [`parser::parse_in`], with an audit record of a query that does not parse.
+    pub fn parse(
+        &self,
+        caller: &AdminCaller,
+        table: &[StatementSpec],
+        query: &str,
+    ) -> Result<Vec<ParsedStatement>, SqlError> {
+        parser::parse_in(table, query)
+            .inspect_err(|error| self.record_refusal(caller, &parser::refused_text(table, query, &[]), error))
+    }
+
+    /// Like [`parser::parse_bound`], with an audit record of a statement that does not parse.
+    pub fn parse_bound(
+        &self,
+        caller: &AdminCaller,
+        statement: &str,
+        values: &[AdminToken],
+    ) -> Result<ParsedStatement, SqlError> {
+        parser::parse_bound(statement, values).inspect_err(|error| {
+            self.record_refusal(caller, &parser::refused_text(STATEMENTS, statement, values), error)
+        })
+    }
+
+    fn record_refusal(&self, caller: &AdminCaller, statement: &str, error: &SqlError) {
+        if let Some(log) = &self.audit {
+            log.record_refusal(caller, statement, error);
+        }
+    }
+
     /// Notices go to `notices` while the statement runs. Dropping the future interrupts it.
     pub fn execute<'a>(
         &'a self,
@@ -49,13 +81,25 @@ impl Executor {
         Box::pin(async move {
             let name = &caller.name;
             let Some(role) = caller.role(&self.context.map()) else {
-                return Err(revocation::refusal(caller));
+                let error = revocation::refusal(caller);
+                self.record_refusal(caller, &parsed.text, &error);
+                return Err(error);
             };
             let Permission { role: needed, is_audited, feature } = parsed.permission(name);
             let is_denied = role < needed;
-            let audit = self.audit.as_ref().filter(|_| is_audited || is_denied);
-            let entry =
-                audit.map(|log| log.begin(caller, &parsed.text, is_denied || needed == OperatorRole::Viewer));
+            let kind = match needed {
+                _ if is_denied => AuditKind::Refused,
+                OperatorRole::Viewer => AuditKind::OwnPassword,
+                _ => AuditKind::Change,
+            };
+            let mut entry = None;
+            if let Some(log) = &self.audit {
+                if is_audited || is_denied {
+                    entry = Some(log.begin(caller, &parsed.text, kind).await);
+                } else if role > OperatorRole::Viewer && parsed.is_audited_read(name) {
+                    log.record_read(caller, &parsed.text).await;
+                }
+            }
             let context = self.context.clone();
             let user = name.clone();
             let file_user = self.file_user.clone();
@@ -87,8 +131,17 @@ impl Executor {
                 Err(SqlError::cancelled("the statement took longer than the admin port allows")
                     .hint("SHOW OPERATIONS shows what is still running."))
             });
-            if let Some(entry) = entry {
-                entry.end(if is_denied { AuditOutcome::Denied } else { audit::outcome(&result) }).await;
+            if let Some(mut entry) = entry {
+                if result.is_ok() {
+                    entry.set_statement(&parsed.accepted_text);
+                }
+                let outcome =
+                    if is_denied { AuditOutcome::Denied } else { audit::outcome(&result, &parsed.text) };
+                if !entry.end(outcome).await && result.is_ok() {
+                    let warning =
+                        SqlError::warning("this statement's audit record is not on a second node yet");
+                    session.send_notice(warning.hint("SHOW STATUS shows nodes and disks that fail.")).await;
+                }
             }
             result
         })

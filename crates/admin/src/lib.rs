@@ -27,6 +27,7 @@ pub mod removal;
 pub mod restart;
 pub mod result;
 mod revocation;
+pub mod secrets;
 pub mod statement;
 pub mod statements;
 pub mod timestamp;

@@ -5,7 +5,7 @@ use quorate_model::{Feature, OperatorRole};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permission {
     pub role: OperatorRole,
-    /// Whether it gets an audit record. No `SHOW` does, unless it is denied.
+    /// Whether it gets an audit record. A `SHOW` is recorded as a read, which `SHOW EVENTS` leaves out.
     pub is_audited: bool,
     /// Set for a statement that the previous release could not follow.
     pub feature: Option<Feature>,

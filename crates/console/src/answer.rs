@@ -3,7 +3,6 @@
 use crate::state::OperatorRequest;
 use axum::http::StatusCode;
 use quorate_admin::language::lexer::AdminToken;
-use quorate_admin::parser::parse_bound;
 use quorate_admin::result::{Column, ResultRow, ResultValue, StatementResult};
 use quorate_model::SqlError;
 use std::collections::VecDeque;
@@ -44,8 +43,9 @@ impl OperatorRequest {
             }
         };
         let mut running = std::pin::pin!(async {
-            let parsed = parse_bound(statement, parameters)?;
-            self.console.admin.executor().execute(&self.caller, &parsed, sender).await
+            let executor = self.console.admin.executor();
+            let parsed = executor.parse_bound(&self.caller, statement, parameters)?;
+            executor.execute(&self.caller, &parsed, sender).await
         });
         let result = loop {
             tokio::select! {

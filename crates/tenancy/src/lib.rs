@@ -10,6 +10,7 @@
 //! that asked for one and waits for it.
 
 mod agent;
+mod audit;
 mod context;
 mod creation;
 mod errors;

@@ -91,7 +91,10 @@ pub async fn follow(
     if !changes.is_empty() {
         let command = TenantCommand::ChangeRoles { server, changes: changes.clone() };
         match tenancy.parts.map.propose(Command::Tenant(command)).await {
-            Ok(quorate_model::CommandResult::Version(version)) => baseline.version = version,
+            Ok(quorate_model::CommandResult::Version(version)) => {
+                baseline.version = version;
+                crate::audit::record_roles(tenancy, database, &changes);
+            }
             Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
                 outcome.warnings.push(SqlError::warning(format!(
                     "the change of roles stays in this database: {refusal}"

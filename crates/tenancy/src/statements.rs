@@ -1,5 +1,6 @@
 //! Carries out a tenant's statements about databases, at the node where its session has entered.
 
+use crate::audit::DatabaseAudit;
 use crate::context::Tenancy;
 use crate::creation::Creation;
 use crate::forwarding::check_not_importing;
@@ -46,6 +47,15 @@ fn missing(name: &str) -> SqlError {
 impl StatementRun<'_> {
     pub async fn carry_out(&mut self, order: DatabaseStatement) -> Result<(), SqlError> {
         self.check_permission(&order).await?;
+        let audit = DatabaseAudit::begin(self.tenancy, &self.server, &self.user, &order).await;
+        let result = self.run_permitted(order).await;
+        if let Some(audit) = audit {
+            audit.end(result.as_ref().err()).await;
+        }
+        result
+    }
+
+    async fn run_permitted(&mut self, order: DatabaseStatement) -> Result<(), SqlError> {
         match order {
             DatabaseStatement::Create { name, options } => {
                 if name == SERVER_DATABASE {

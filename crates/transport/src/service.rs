@@ -26,10 +26,12 @@ pub enum Service {
     Backups = 9,
     /// What a node knows of the copies in two regions. Since 0.9.
     Regions = 10,
+    /// Copies and searches of the audit trail. Since 0.10.
+    Audit = 11,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 10] = [
+    pub(crate) const ALL: [Service; 11] = [
         Service::Raft,
         Service::Map,
         Service::Agent,
@@ -40,6 +42,7 @@ impl Service {
         Service::Tenancy,
         Service::Backups,
         Service::Regions,
+        Service::Audit,
     ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {

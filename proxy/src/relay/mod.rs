@@ -48,6 +48,7 @@ use crate::protocol::replay::Replay;
 use crate::protocol::requests::RequestTracker;
 use crate::protocol::server_statements::{ServerReplies, ServerTask};
 use crate::scheduling::busy_poll::{self, BusyPoll, PollResult};
+use crate::session_audit::SessionAudit;
 use crate::session_handle::{Activity, BackendId, SessionHandle};
 use crate::traffic::TrafficMeter;
 use effects::LargeTextReaders;
@@ -144,6 +145,8 @@ pub struct Relay {
     throttle: Option<Box<throttle::Throttled>>,
     /// Entry node only.
     pub meter: Option<TrafficMeter>,
+    /// Some at the entry node of an operator's session.
+    pub audit: Option<Box<SessionAudit>>,
     /// Some from the first such statement on.
     server_statements: Option<Box<ServerReplies>>,
 }
@@ -194,6 +197,7 @@ impl Relay {
             params: ClientParams::default(),
             throttle: None,
             meter: None,
+            audit: None,
             server_statements: None,
             busy_poll: BusyPoll::default(),
         }

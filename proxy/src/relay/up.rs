@@ -151,6 +151,7 @@ impl Relay {
                     }
                     self.send_prelude(header.tag);
                     self.open_block_for(header.tag);
+                    self.audit_message(header);
                     if !self.begin_large_up(header) {
                         return;
                     }
@@ -169,6 +170,7 @@ impl Relay {
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
                         return;
                     }
+                    self.audit_message(header);
                     if self.answer_begin_locally(header) {
                         return;
                     }
@@ -179,6 +181,14 @@ impl Relay {
                     }
                 }
             }
+        }
+    }
+
+    #[inline]
+    fn audit_message(&self, header: Header) {
+        if let Some(audit) = &self.audit {
+            let buffered = self.up.unprocessed();
+            audit.on_client_message(header.tag, &buffered[HEADER_BYTES..header.total.min(buffered.len())]);
         }
     }
 

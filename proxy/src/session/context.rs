@@ -12,9 +12,12 @@ use crate::pool::Pools;
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::server_agent::ServerAgent;
+use crate::session_audit::SessionAudit;
+use crate::session_facts::SessionFacts;
 use crate::session_handle::SessionHandle;
 use crate::traffic::TrafficBook;
 use parking_lot::Mutex;
+use quorate_audit::AuditTrail;
 use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, SessionLimiter};
 use quorate_transport::places::{Party, Place, Places};
@@ -42,6 +45,7 @@ pub struct ProxyContext {
     pub traffic: TrafficBook,
     /// Without one, statements about the logical server go to PostgreSQL as they are.
     pub server_agent: OnceLock<Arc<dyn ServerAgent>>,
+    pub audit_trail: OnceLock<AuditTrail>,
     /// The databases whose clients get no server at this node. `None` stands for all.
     pub paused: Mutex<BTreeSet<Option<DatabaseId>>>,
     /// The turns of each database's logins at its primary.
@@ -127,6 +131,7 @@ impl ProxyContext {
             traffic: TrafficBook::default(),
             places: Places::for_sessions(admission.node_limit() as usize),
             server_agent: OnceLock::new(),
+            audit_trail: OnceLock::new(),
             paused: Mutex::default(),
             lookups: Mutex::default(),
             config,
@@ -166,6 +171,14 @@ impl ProxyContext {
         let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
         let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;
         ProxyResponse::parse(&answer).map_err(|fault| fault.to_string())
+    }
+
+    /// Records the start of a session that was granted to this operator.
+    pub async fn audit_session(&self, operator: &str, facts: &SessionFacts) -> Option<Box<SessionAudit>> {
+        let trail = self.audit_trail.get()?.clone();
+        let map = self.map.borrow().clone();
+        let name = map.databases.get(&facts.database).map(|database| map.full_name(database));
+        Some(Box::new(SessionAudit::begin(trail, operator, facts, name.unwrap_or_default()).await))
     }
 
     pub fn other_region(&self) -> Result<&Arc<dyn crate::neighbours::OtherRegion>, String> {

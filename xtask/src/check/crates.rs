@@ -13,17 +13,18 @@ const LAYERS: &[(&str, &str)] = &[
     ("model", ""),
     ("pg-files", "model"),
     ("transport", "model recorded"),
+    ("audit", "clock model transport recorded"),
     ("ring", "clock model recorded"),
     ("throttle", "model pg-files"),
     ("fleet", "model"),
     ("units", "model"),
     ("partition-map", "model transport recorded"),
-    ("reconfig-agent", "clock model pg-files transport fleet recorded"),
+    ("reconfig-agent", "clock model pg-files transport fleet sql recorded"),
     ("archive", "clock model pg-files recorded"),
     ("backup", "clock model fleet transport partition-map reconfig-agent archive recorded"),
     ("sql", "recorded"),
-    ("proxy", "clock model transport throttle sql recorded"),
-    ("tenancy", "clock model fleet transport partition-map proxy recorded"),
+    ("proxy", "clock model transport throttle sql audit recorded"),
+    ("tenancy", "clock model fleet transport partition-map proxy audit recorded"),
     ("config", "model transport recorded"),
     (
         "geo",
@@ -33,13 +34,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("governor", "clock model transport partition-map throttle fleet reconfig-agent proxy config recorded"),
     (
         "admin",
-        "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo",
+        "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo audit",
     ),
     ("console", "model transport admin"),
     (
         "node",
         "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
-        config control governor geo admin console pg-files recorded",
+        config control governor geo admin console audit pg-files recorded",
     ),
     (
         "quorate",

@@ -5,6 +5,15 @@ use quorate_model::operation::MAX_KEY;
 use quorate_model::suggest::closest;
 use quorate_model::{DatabaseName, OperationId, OperatorRole, ReplicaId, SqlError};
 
+/// Whether a token may appear in audit records and logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exposure {
+    Secret,
+    /// The token is public if the statement succeeds, like the value of a parameter whose name is not checked yet.
+    IfAccepted,
+    Public,
+}
+
 pub struct TokenCursor<'a> {
     lexemes: &'a [Lexeme],
     next: usize,
@@ -12,12 +21,42 @@ pub struct TokenCursor<'a> {
     end: usize,
     /// The role that the settings read so far take.
     role: OperatorRole,
+    /// One for each token. A value is secret unless the statement's parser says otherwise.
+    exposures: Vec<Exposure>,
 }
 
 impl<'a> TokenCursor<'a> {
     pub fn new(lexemes: &'a [Lexeme]) -> Self {
         let end = lexemes.last().map_or(1, |l| l.at + l.raw.chars().count().max(1));
-        TokenCursor { lexemes, next: 0, end, role: OperatorRole::Viewer }
+        let exposure = |lexeme: &Lexeme| match lexeme.token {
+            AdminToken::Text(_) => Exposure::Secret,
+            _ => Exposure::Public,
+        };
+        TokenCursor {
+            lexemes,
+            next: 0,
+            end,
+            role: OperatorRole::Viewer,
+            exposures: lexemes.iter().map(exposure).collect(),
+        }
+    }
+
+    /// Returns the exposures of the tokens that were consumed.
+    pub fn exposures(&self) -> &[Exposure] {
+        &self.exposures[..self.next.min(self.exposures.len())]
+    }
+
+    /// Classifies the tokens that were consumed since the position `at`.
+    pub fn classify(&mut self, at: usize, exposure: Exposure) {
+        let end = self.next.min(self.lexemes.len());
+        let start = self.lexemes[..end].partition_point(|lexeme| lexeme.at < at);
+        self.exposures[start..end].fill(exposure);
+    }
+
+    fn skip_public(&mut self) {
+        let at = self.at();
+        self.skip();
+        self.classify(at, Exposure::Public);
     }
 
     /// Makes the statement take at least this role.
@@ -69,14 +108,14 @@ impl<'a> TokenCursor<'a> {
             Some(AdminToken::Word(name) | AdminToken::Quoted(name)) => name.clone(),
             _ => self.peek_bound().cloned().ok_or_else(|| self.expected(what))?,
         };
-        self.skip();
+        self.skip_public();
         Ok(name)
     }
 
     /// `s` or `s.d`. One parameter may hold both names.
     pub fn server_or_database(&mut self, what: &str) -> Result<(String, Option<String>), SqlError> {
         if let Some((server, database)) = self.peek_bound().and_then(|whole| whole.split_once('.')) {
-            self.skip();
+            self.skip_public();
             return Ok((server.to_owned(), Some(database.to_owned())));
         }
         let server = self.name(what)?;
@@ -93,6 +132,13 @@ impl<'a> TokenCursor<'a> {
         }
     }
 
+    /// Reads a text that records may show.
+    pub fn public_text(&mut self, what: &str) -> Result<String, SqlError> {
+        let at = self.at();
+        self.text(what).inspect(|_| self.classify(at, Exposure::Public))
+    }
+
+    /// Reads a text that records hide.
     pub fn text(&mut self, what: &str) -> Result<String, SqlError> {
         let Some(AdminToken::Text(text)) = self.peek().map(|l| &l.token) else {
             return Err(self.expected(what));
@@ -108,7 +154,7 @@ impl<'a> TokenCursor<'a> {
             self.skip();
             return Ok(number);
         }
-        self.text(what)
+        self.public_text(what)
     }
 
     /// A value in quotes, a word, or a number with its decimals and its unit, as in `1.5GB` or `10 MB/s`.
@@ -130,7 +176,9 @@ impl<'a> TokenCursor<'a> {
         if parts.is_empty() {
             return self.text(what);
         }
+        let at = self.at();
         self.next += parts.len();
+        self.classify(at, Exposure::Secret);
         Ok(parts.concat())
     }
 
@@ -144,7 +192,7 @@ impl<'a> TokenCursor<'a> {
             _ => None,
         };
         let id = id.ok_or_else(|| self.expected("the id of an operation, as in op7"))?;
-        self.skip();
+        self.skip_public();
         Ok(OperationId(id))
     }
 
@@ -153,7 +201,7 @@ impl<'a> TokenCursor<'a> {
         if !self.accept("KEY") {
             return Ok(None);
         }
-        let key = self.text("the key, in quotes")?;
+        let key = self.public_text("the key, in quotes")?;
         // Checked while parsing, because a placement error would hide it later.
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(SqlError::invalid_name(format!("a key has 1 to {MAX_KEY} bytes")));
@@ -182,7 +230,7 @@ impl<'a> TokenCursor<'a> {
             _ => None,
         };
         let id = id.ok_or_else(|| self.expected("a replica, as in r5"))?;
-        self.skip();
+        self.skip_public();
         Ok(id)
     }
 

@@ -1,9 +1,10 @@
 //! Reads a parameter of PostgreSQL with its value. PostgreSQL itself checks both later. Pure.
 
-use super::cursor::TokenCursor;
+use super::cursor::{Exposure, TokenCursor};
 use quorate_model::SqlError;
 use quorate_model::settings::fixed::fixed_because;
 use quorate_model::settings::parameter_roles::role_for_parameter;
+use quorate_proxy::sql::secrets::is_custom_parameter;
 
 const MAX_NAME_BYTES: usize = 127;
 const MAX_VALUE_BYTES: usize = 1_024;
@@ -44,6 +45,9 @@ pub fn read(cursor: &mut TokenCursor<'_>, is_reset: bool) -> Result<(String, Opt
         let message =
             format!("a value of {name} has at most {MAX_VALUE_BYTES} bytes, and no control character");
         return Err(SqlError::invalid_value(message).at(at));
+    }
+    if !is_custom_parameter(&name) {
+        cursor.classify(at, Exposure::IfAccepted);
     }
     Ok((name, Some(value)))
 }

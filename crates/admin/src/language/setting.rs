@@ -1,6 +1,6 @@
 //! Reads and shows the values of settings, by their kind. Pure.
 
-use super::cursor::TokenCursor;
+use super::cursor::{Exposure, TokenCursor};
 use quorate_archive::keys::public_key;
 use quorate_archive::store::address::StoreAddress;
 use quorate_model::SettingOwner;
@@ -112,6 +112,7 @@ fn read_value(
         }
         _ => cursor.text_or_number(&expected).or_else(|_| cursor.name(&expected))?,
     };
+    cursor.classify(at, Exposure::Public);
     stored(setting, text.trim())
         .map(Some)
         .map_err(|why| SqlError::invalid_value(why).at(at).hint(format!("Expected {expected}.")))

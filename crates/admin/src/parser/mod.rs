@@ -1,14 +1,15 @@
 //! Parses a query into statements. The parser is hand-written so that errors have a position and a
 //! suggestion. The whole query is parsed before any statement runs.
 
-use crate::audit::recorded_text;
-use crate::language::cursor::{TokenCursor, not_sql};
+use crate::language::cursor::{Exposure, TokenCursor, not_sql};
 use crate::language::lexer::{self, AdminToken, Lexeme};
 use crate::permission::Permission;
 use crate::result::Column;
+use crate::secrets::recorded_text;
 use crate::statement::SharedStatement;
 use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, driver_settings};
 use quorate_model::SqlError;
+use quorate_proxy::sql::secrets::HIDDEN;
 use std::collections::BTreeSet;
 
 /// Statements per query.
@@ -18,8 +19,9 @@ pub const MAX_STATEMENTS: usize = 64;
 pub struct ParsedStatement {
     pub(crate) statement: SharedStatement,
     of_spec: Permission,
-    /// For the audit record.
+    /// What records show of the statement, unless it has succeeded.
     pub text: String,
+    pub(crate) accepted_text: String,
 }
 
 impl ParsedStatement {
@@ -29,8 +31,16 @@ impl ParsedStatement {
 
     pub fn permission(&self, caller: &str) -> Permission {
         let permission = self.statement.permission(self.of_spec, caller);
-        let is_show = self.text.split(' ').next().is_some_and(|word| word.eq_ignore_ascii_case("show"));
-        Permission { is_audited: permission.is_audited && !is_show, ..permission }
+        Permission { is_audited: permission.is_audited && !self.is_show(), ..permission }
+    }
+
+    /// Whether it lists what a viewer cannot see, such as a tenant's log or statements.
+    pub(crate) fn is_audited_read(&self, caller: &str) -> bool {
+        self.is_show() && self.statement.permission(self.of_spec, caller).is_audited
+    }
+
+    fn is_show(&self) -> bool {
+        self.text.split(' ').next().is_some_and(|word| word.eq_ignore_ascii_case("show"))
     }
 }
 
@@ -59,26 +69,56 @@ fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<Pars
         return Err(SqlError::too_large(format!("a query holds at most {MAX_STATEMENTS} statements")));
     }
     let parsed = |lexemes| {
-        let (statement, of_spec) = parse_one(table, TokenCursor::new(lexemes)).map_err(|error| {
-            match parse_one(PGBOUNCER_STATEMENTS, TokenCursor::new(lexemes)) {
+        let mut cursor = TokenCursor::new(lexemes);
+        let (statement, of_spec) = parse_one(table, &mut cursor).map_err(|error| {
+            match parse_one(PGBOUNCER_STATEMENTS, &mut TokenCursor::new(lexemes)) {
                 Ok(_) => error.hint("That is a statement of the database pgbouncer, on this same port."),
                 Err(_) => error,
             }
         })?;
-        Ok(ParsedStatement { statement, of_spec, text: recorded_text(lexemes) })
+        let text = recorded_text(lexemes, cursor.exposures(), Exposure::Public);
+        let accepted_text = recorded_text(lexemes, cursor.exposures(), Exposure::IfAccepted);
+        Ok(ParsedStatement { statement, of_spec, text, accepted_text })
     };
     statements.into_iter().map(parsed).collect()
 }
 
+/// What records show of a query that does not parse: the part before its first error, since the rest may be a secret.
+pub(crate) fn refused_text(table: &[StatementSpec], query: &str, values: &[AdminToken]) -> String {
+    let before_error = |error: SqlError| {
+        let length = error.position.unwrap_or(0).saturating_sub(1);
+        lexer::lex(&String::from_iter(query.chars().take(length as usize)))
+    };
+    let unbound = lexer::lex(query).or_else(before_error).unwrap_or_default();
+    let lexemes = lexer::bind(unbound.clone(), values).unwrap_or(unbound);
+    let statements = lexemes.split(|l| l.token == AdminToken::Symbol(';')).filter(|l| !l.is_empty());
+    let mut texts = Vec::new();
+    for lexemes in statements.take(MAX_STATEMENTS) {
+        let mut cursor = TokenCursor::new(lexemes);
+        let error = parse_one(table, &mut cursor).err();
+        let understood = match error.as_ref().map(|error| error.position) {
+            None => lexemes.len(),
+            Some(Some(at)) => lexemes.partition_point(|lexeme| lexeme.at < at as usize),
+            // An error without a position concerns the last token that was read.
+            Some(None) => cursor.exposures().len().saturating_sub(1),
+        };
+        texts.push(recorded_text(&lexemes[..understood], cursor.exposures(), Exposure::Public));
+        if error.is_some() {
+            break;
+        }
+    }
+    format!("{} {HIDDEN}", texts.join("; ")).trim_start().to_owned()
+}
+
 fn parse_one(
     table: &[StatementSpec],
-    mut cursor: TokenCursor<'_>,
+    cursor: &mut TokenCursor<'_>,
 ) -> Result<(SharedStatement, Permission), SqlError> {
     let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {
         if let Some(spec) = candidates.iter().find(|s| s.words.len() == depth) {
-            let statement = (spec.parse)(&mut cursor)?;
+            let statement = (spec.parse)(cursor)?;
             cursor.end()?;
             let role = spec.permission.role.max(cursor.required_role());
             return Ok((statement, Permission { role, ..spec.permission }));
@@ -92,9 +132,9 @@ fn parse_one(
                 && candidates.iter().all(|s| s.words[0] == "SHOW")
                 && driver_settings::is_known(word)
             {
-                return Ok((driver_settings::parse(&mut cursor)?, Permission::VIEWER));
+                return Ok((driver_settings::parse(cursor)?, Permission::VIEWER));
             }
-            return Err(unknown_statement(&cursor, &candidates, depth));
+            return Err(unknown_statement(cursor, &candidates, depth));
         }
         cursor.skip();
         candidates = matching;

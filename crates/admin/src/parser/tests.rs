@@ -142,3 +142,47 @@ fn parameters_are_counted_and_a_password_is_not_recorded() {
         assert_eq!(recorded(wrong, 1), None, "{wrong}");
     }
 }
+
+#[test]
+fn a_record_has_no_secret_and_one_line() {
+    let text = |query| match parse(query) {
+        Ok(mut parsed) => parsed.remove(0).text,
+        Err(_) => refused_text(STATEMENTS, query, &[]),
+    };
+    for (query, recorded) in [
+        ("alter server s Password /* was 'old' */\n 'new'", "alter server s Password '…'"),
+        ("ADOPT ARCHIVE '/a' FOLDER '# today\nAGE-SECRET-KEY-1X'", "ADOPT ARCHIVE '/a' FOLDER '…'"),
+        ("DROP API TOKEN quorate_api_ci_5f03", "DROP API TOKEN …"),
+        ("GRANT SUPERUSER ON s.d REASON 'a\nb'", "GRANT SUPERUSER ON s.d REASON 'a b'"),
+        ("DROP TOKEN \"a-long-secret\"", "DROP TOKEN …"),
+        ("ALTER SERVER s SET pasword = 1a.b", "ALTER SERVER s SET pasword = …"),
+        ("ALTER SERVER s PASSWORD new", "ALTER SERVER s PASSWORD …"),
+        ("ALTER SERVER s PASSWORD 'it's new'", "ALTER SERVER s PASSWORD '…' …"),
+        ("ALTER CLUSTER SET tls = 'new'", "ALTER CLUSTER SET tls = …"),
+    ] {
+        assert_eq!(text(query), recorded);
+    }
+    for accepted in ["DROP TOKEN t5f03a1c9", "ALTER SERVER s SET (work_mem = '8MB', app.key = '…')"] {
+        assert_eq!(parse(&accepted.replace('…', "new")).unwrap()[0].accepted_text, accepted);
+    }
+}
+
+#[test]
+fn records_hide_only_the_secrets_of_the_examples() {
+    for spec in STATEMENTS.iter().filter(|spec| !spec.help.is_empty() && spec.permission.is_audited) {
+        let text = parse(spec.example).unwrap().remove(0).accepted_text;
+        let has_secret = ["PASSWORD '", "TOKEN '", "RECOVERY KEY '"].iter().any(|words| text.contains(words));
+        assert_eq!(text.contains(HIDDEN), has_secret, "{text}");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_mistyped_password_is_recorded(
+        clause in "PASSWORD|PASWORD|SET password =|SET app.key TO|SET password",
+        password in "['\"]?z[z1'\";$ .-]{0,8}['\"]?",
+    ) {
+        let text = refused_text(STATEMENTS, &format!("ALTER SERVER s {clause} {password}"), &[]);
+        proptest::prop_assert!(!text.contains('z'), "{}", text);
+    }
+}

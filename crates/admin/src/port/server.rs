@@ -3,6 +3,7 @@
 
 use super::address_rules::check_address;
 use super::session::AdminSessions;
+use crate::audit;
 use crate::auth::{AdminCaller, AdminLogin, HttpCredentials, TOKEN_PREFIX};
 use crate::context::AdminContext;
 use crate::execute::Executor;
@@ -12,6 +13,8 @@ use futures::future::BoxFuture;
 use quorate_model::settings::{ADMIN_ALLOW, Setting};
 use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
+use quorate_proxy::codec::header::HEADER_BYTES;
+use quorate_proxy::codec::reply::field;
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::door::{Claim, Door, LoginFailure, Opening, Visitor};
 use quorate_proxy::pipe::stream::Stream;
@@ -125,9 +128,10 @@ impl AdminServer {
                 (AdminCaller { replaced: Some(replaced), ..caller }, check.await.unwrap_or(false), refusal)
             }
         };
-        let pause =
-            self.port.record_login(Some(address.ip().to_canonical()), None, &caller.name, is_right)?;
-        tokio::time::sleep(pause).await;
+        let pause = self.port.record_login(Some(address.ip().to_canonical()), None, &caller.name, is_right);
+        let failure = pause.as_ref().err().or((!is_right).then_some(&refusal));
+        audit::record_login(self.context(), &caller, "http", failure.map(|error| &*error.code));
+        tokio::time::sleep(pause?).await;
         if is_right { Ok(caller) } else { Err(refusal) }
     }
 
@@ -186,10 +190,30 @@ impl AdminServer {
             }
         };
         let admitted = self.log_in(&mut stream, &visitor, &startup, uid).await;
+        self.audit_login(admitted.as_ref().map(|(caller, _)| caller), &visitor, &startup);
         drop(visitor);
         match admitted {
             Ok((caller, place)) => self.sessions.serve(stream, caller, &startup, place).await,
             Err(LoginFailure(error)) => door.turn_away(stream, &error).await,
+        }
+    }
+
+    fn audit_login(
+        &self,
+        admitted: Result<&AdminCaller, &LoginFailure>,
+        visitor: &Visitor,
+        startup: &Startup,
+    ) {
+        let port = if visitor.address.is_some() { "admin" } else { "socket" };
+        match admitted {
+            Ok(caller) => audit::record_login(self.context(), caller, port, None),
+            Err(LoginFailure(error)) => {
+                // There is no error if the client has left, as psql does to ask for a password.
+                let Some(code) = error.get(HEADER_BYTES..).and_then(|body| field(body, b'C')) else { return };
+                let claimed =
+                    AdminCaller { address: visitor.address, ..AdminCaller::trusted(startup.user.clone()) };
+                audit::record_login(self.context(), &claimed, port, Some(&*String::from_utf8_lossy(code)));
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use super::prepared::PreparedBytes;
 use crate::auth::AdminCaller;
 use crate::execute::Executor;
 use crate::identity::{PGBOUNCER_DATABASE, SERVER_VERSION};
-use crate::parser::{self, ParsedStatement};
+use crate::parser::ParsedStatement;
 use crate::result::StatementResult;
 use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use async_trait::async_trait;
@@ -144,6 +144,7 @@ impl ServerParameterProvider for ServerParameters {
     }
 }
 
+#[derive(Clone)]
 struct StatementHandler {
     executor: Arc<Executor>,
     caller: AdminCaller,
@@ -184,7 +185,7 @@ impl SimpleQueryHandler for StatementHandler {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let statements = parser::parse_in(self.table, query).map_err(user_error)?;
+        let statements = self.executor.parse(&self.caller, self.table, query).map_err(user_error)?;
         if statements.is_empty() {
             return Ok(vec![Response::EmptyQuery]);
         }
@@ -207,10 +208,10 @@ impl SimpleQueryHandler for StatementHandler {
 #[async_trait]
 impl ExtendedQueryHandler for StatementHandler {
     type Statement = ParsedStatement;
-    type QueryParser = AdminQueryParser;
+    type QueryParser = Self;
 
-    fn query_parser(&self) -> Arc<AdminQueryParser> {
-        Arc::new(AdminQueryParser(self.table))
+    fn query_parser(&self) -> Arc<Self> {
+        Arc::new(self.clone())
     }
 
     async fn do_query<C>(
@@ -230,11 +231,8 @@ impl ExtendedQueryHandler for StatementHandler {
     }
 }
 
-/// The admin language, for the extended protocol.
-struct AdminQueryParser(&'static [StatementSpec]);
-
 #[async_trait]
-impl QueryParser for AdminQueryParser {
+impl QueryParser for StatementHandler {
     type Statement = ParsedStatement;
 
     async fn parse_sql<C>(
@@ -251,7 +249,7 @@ impl QueryParser for AdminQueryParser {
                 "statements of the admin port take no parameters",
             )));
         }
-        let mut statements = parser::parse_in(self.0, sql).map_err(user_error)?;
+        let mut statements = self.executor.parse(&self.caller, self.table, sql).map_err(user_error)?;
         if statements.len() > 1 {
             let message = "a prepared statement holds one statement";
             return Err(user_error(SqlError::syntax(message)));

@@ -25,8 +25,10 @@ pub const CREATE: StatementSpec = StatementSpec {
         let name = cursor.name(NAME)?;
         cursor.keyword("ROLE")?;
         let role = read_role(cursor)?;
-        let valid =
-            cursor.accept("VALID").then(|| cursor.text("a time in quotes, as in '90d'")).transpose()?;
+        let valid = cursor
+            .accept("VALID")
+            .then(|| cursor.public_text("a time in quotes, as in '90d'"))
+            .transpose()?;
         let valid = parse_validity(valid.as_deref().unwrap_or("90d")).map_err(SqlError::invalid_value)?;
         Ok(Arc::new(CreateApiToken { name, role, valid }))
     },

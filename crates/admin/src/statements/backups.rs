@@ -2,7 +2,7 @@
 
 mod adopt;
 mod jobs;
-mod point;
+pub(super) mod point;
 mod restore;
 mod restore_all;
 mod restored_settings;

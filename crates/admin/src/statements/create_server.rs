@@ -22,7 +22,8 @@ pub const SPEC: StatementSpec = StatementSpec {
         let admin = cursor.name("the name of the server's login")?;
         cursor.keyword("PASSWORD")?;
         let password = Password::read(cursor)?;
-        let unit = cursor.accept("UNIT").then(|| cursor.text("the unit's name, in quotes")).transpose()?;
+        let unit =
+            cursor.accept("UNIT").then(|| cursor.public_text("the unit's name, in quotes")).transpose()?;
         let unit =
             unit.map(|unit| setting::stored(&UNIT, &unit).map_err(SqlError::invalid_value)).transpose()?;
         Ok(Arc::new(CreateServer { name, admin, password, unit }))

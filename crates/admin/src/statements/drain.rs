@@ -55,7 +55,7 @@ fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError
         () => return Err(cursor.unexpected(&[if has_for { "RESTART" } else { "FOR RESTART" }, "EMPTY"])),
     };
     let deadline =
-        cursor.accept("DEADLINE").then(|| cursor.text("a time in quotes, as in '20m'")).transpose()?;
+        cursor.accept("DEADLINE").then(|| cursor.public_text("a time in quotes, as in '20m'")).transpose()?;
     let deadline = deadline.map(|text| {
         let time = humantime::parse_duration(&text.trim().to_lowercase()).ok();
         time.filter(|time| (Duration::from_secs(1)..=LONGEST_DEADLINE).contains(time)).ok_or_else(|| {
@@ -64,7 +64,7 @@ fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError
         })
     });
     // It is kept with the statement, in the record of orders.
-    cursor.accept("REASON").then(|| cursor.text("a reason in quotes")).transpose()?;
+    cursor.accept("REASON").then(|| cursor.public_text("a reason in quotes")).transpose()?;
     let waits = !cursor.accept("NOWAIT");
     let is_dry = waits && cursor.accept("DRY");
     if is_dry {

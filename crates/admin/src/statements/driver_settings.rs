@@ -1,7 +1,7 @@
 //! `SET` and `SHOW` of PostgreSQL settings. Drivers send them; they have no effect here.
 
 use super::StatementSpec;
-use crate::language::cursor::TokenCursor;
+use crate::language::cursor::{Exposure, TokenCursor};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
 use quorate_model::SqlError;
@@ -15,11 +15,13 @@ pub const SET: StatementSpec = StatementSpec::for_drivers(&["SET"], |cursor| {
             .iter()
             .any(|zone| word.to_lowercase().trim_end_matches(['\'', '"']).ends_with(zone))
     };
+    let at = cursor.at();
     let mut last = "";
     while let Some(lexeme) = cursor.peek() {
         last = &lexeme.raw;
         cursor.skip();
     }
+    cursor.classify(at, Exposure::Secret);
     Ok(if is_zone && !is_utc(last) { Arc::new(OtherTimeZone) } else { Arc::new(Ignored("SET")) })
 });
 pub const RESET: StatementSpec = StatementSpec::for_drivers(&["RESET"], |cursor| ignore(cursor, "RESET"));

@@ -15,8 +15,8 @@ pub const SPEC: StatementSpec = StatementSpec {
     help: "",
     example: "",
     parse: |cursor| {
-        let name = cursor.text("the name of a point, in quotes")?;
-        Ok(Arc::new(Failpoint { name, action: cursor.text("an action, in quotes")? }))
+        let name = cursor.public_text("the name of a point, in quotes")?;
+        Ok(Arc::new(Failpoint { name, action: cursor.public_text("an action, in quotes")? }))
     },
 };
 

@@ -140,7 +140,7 @@ const FORCE_COLUMNS: &[Column] = &[
 ];
 
 fn read_region(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
-    cursor.name("the name of a region").or_else(|error| cursor.text("").map_err(|_| error))
+    cursor.name("the name of a region").or_else(|error| cursor.public_text("").map_err(|_| error))
 }
 
 async fn show_geo(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {

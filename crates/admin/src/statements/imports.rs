@@ -33,7 +33,7 @@ pub const CREATE: StatementSpec = StatementSpec {
     parse: |cursor| {
         let name = cursor.database()?;
         cursor.keyword("FROM")?;
-        let source = Some(cursor.text("the database's name at its source, in quotes")?)
+        let source = Some(cursor.public_text("the database's name at its source, in quotes")?)
             .filter(|name| !name.is_empty());
         let source = source.ok_or_else(|| SqlError::invalid_value("the source's name must not be empty"))?;
         let like = cursor.accept("LIKE").then(|| cursor.name("a name without its server")).transpose()?;
@@ -120,7 +120,7 @@ fn read_options(cursor: &mut TokenCursor<'_>) -> Result<BTreeMap<String, String>
         let option = CREATION_OPTIONS.into_iter().find(|option| cursor.accept(&option.to_uppercase()));
         let option = option.ok_or_else(|| cursor.unexpected(&CREATION_OPTIONS))?;
         cursor.symbol('=')?;
-        options.insert(option.to_owned(), cursor.text("its value, in quotes")?);
+        options.insert(option.to_owned(), cursor.public_text("its value, in quotes")?);
         if !cursor.is_symbol(',') {
             return cursor.symbol(')').map(|()| options);
         }

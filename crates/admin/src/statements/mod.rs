@@ -43,6 +43,7 @@ mod rotate;
 mod select;
 mod sessions;
 mod set_aside;
+mod show_audit;
 mod show_availability;
 mod show_balance;
 mod show_cluster;
@@ -163,6 +164,7 @@ pub static STATEMENTS: &[StatementSpec] = &[
     show_objectives::TIERS,
     show_operations::SPEC,
     show_events::SPEC,
+    show_audit::SPEC,
     show_availability::AVAILABILITY,
     show_availability::INTERRUPTIONS,
     show_log::LOG,

@@ -3,11 +3,14 @@
 use super::StatementSpec;
 use crate::language::setting::{source, source_of};
 use crate::result::{Column, ResultRow, text};
+use crate::secrets::parameter_value;
 use crate::statement::StatementContext;
 use quorate_model::parameters::{ParameterChanges, ParameterValue, Parameters, digest};
 use quorate_model::settings::SettingScope;
 use quorate_model::suggest::closest;
-use quorate_model::{ClusterSetting, Database, PartitionMap, ReplicaId, SettingOwner, SqlError};
+use quorate_model::{
+    ClusterSetting, Database, OperatorRole, PartitionMap, ReplicaId, SettingOwner, SqlError,
+};
 use quorate_reconfig_agent::decide::rollout::{CapacityReport, CapacityReports, RolloutStep, step_of};
 use quorate_reconfig_agent::instance::ParameterFault;
 use std::collections::BTreeSet;
@@ -24,7 +27,10 @@ const COLUMNS: &[Column] = &[
     text("server", "The logical server."),
     text("database", "The database's name."),
     text("parameter", "The parameter's name."),
-    text("value", "What was set. NULL for one that was reset and still needs a restart."),
+    text(
+        "value",
+        "What was set. NULL for one that was reset and still needs a restart. Only admins see that of a custom parameter.",
+    ),
     text(
         "source",
         "cluster, server, database, or tier and its name; after \"memory of\" if it follows from that.",
@@ -91,10 +97,15 @@ pub fn describe(map: &PartitionMap, step: &RolloutStep) -> (&'static str, String
 async fn show_parameters(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
     let map = session.fresh_map().await;
     let reports = session.context.capacities().await;
-    Ok(map.databases.values().flat_map(|database| rows(&map, database, &reports)).collect())
+    Ok(map.databases.values().flat_map(|database| rows(&map, database, &reports, session.role)).collect())
 }
 
-fn rows(map: &PartitionMap, database: &Database, reports: &CapacityReports) -> Vec<ResultRow> {
+fn rows(
+    map: &PartitionMap,
+    database: &Database,
+    reports: &CapacityReports,
+    reader: OperatorRole,
+) -> Vec<ResultRow> {
     if database.is_asleep() {
         let (server, wanted) =
             (map.servers.get(&database.server), map.wanted_parameters(SettingOwner::Database(database)));
@@ -102,8 +113,8 @@ fn rows(map: &PartitionMap, database: &Database, reports: &CapacityReports) -> V
             vec![
                 server.map(|server| server.name.as_str()).into(),
                 database.name.as_str().into(),
-                name.into(),
-                value.text.as_str().into(),
+                name.as_str().into(),
+                parameter_value(&name, &value.text, reader).into(),
                 source_of(&value).into(),
                 "asleep".into(),
                 "in force from its next wake".into(),
@@ -150,7 +161,7 @@ fn rows(map: &PartitionMap, database: &Database, reports: &CapacityReports) -> V
         let value = wanted.get(name);
         rows.push(row(
             name,
-            value.map(|value| value.text.clone()),
+            value.map(|value| parameter_value(name, &value.text, reader)),
             value.map_or(source(None), source_of),
             &has,
         ));

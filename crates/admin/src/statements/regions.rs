@@ -60,7 +60,8 @@ fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlErro
             )?;
         return Ok(Arc::new(PairRegion { name, token }));
     }
-    let valid = cursor.accept("VALID").then(|| cursor.text("a time in quotes, as in '24h'")).transpose()?;
+    let valid =
+        cursor.accept("VALID").then(|| cursor.public_text("a time in quotes, as in '24h'")).transpose()?;
     let valid =
         parse_validity(valid.as_deref().unwrap_or(DEFAULT_VALIDITY)).map_err(SqlError::invalid_value)?;
     Ok(Arc::new(InviteRegion { name, valid }))

@@ -8,12 +8,13 @@ use crate::result::{Column, ResultRow, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::{DatabaseName, NodeId, OperatorRole, PartitionMap, SqlError, lookup};
+use quorate_proxy::sql::secrets::hide_in_sql;
 use quorate_proxy::{BackendFacts, SessionControl, SessionFacts, SessionFilter};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "SESSIONS"],
-    permission: Permission::VIEWER,
+    permission: Permission { is_audited: true, ..Permission::VIEWER },
     syntax: "SHOW SESSIONS [OF s | s.d [ROLE r]]",
     help: "lists the clients of all nodes: who, from where, since when, and doing what; and the backends that run a \
         tenant's SQL without such a client",
@@ -69,7 +70,7 @@ const COLUMNS: &[Column] = &[
     int("pid", "Its backend at the primary. NULL for a pooled session between transactions."),
     text(
         "statement",
-        "The beginning of its present or last statement. NULL for a viewer, since it may hold a tenant's data.",
+        "The beginning of its present or last statement, without strings and comments. NULL for a viewer, since it may hold a tenant's data.",
     ),
 ];
 const KILL_COLUMNS: &[Column] = &[int("killed", "The sessions that were ended.")];
@@ -172,7 +173,10 @@ fn row(
         backend.and_then(|backend| backend.state_ms).map(|ms| ms.max(0).unsigned_abs()).into(),
         backend.and_then(|backend| backend.wait_event.clone()).into(),
         facts.backend.map(|(_, pid)| pid.unsigned_abs()).into(),
-        backend.filter(|_| reader > OperatorRole::Viewer).map(|backend| one_line(&backend.statement)).into(),
+        backend
+            .filter(|_| reader > OperatorRole::Viewer)
+            .map(|backend| one_line(&hide_in_sql(&backend.statement)))
+            .into(),
     ]
 }
 

@@ -3,6 +3,7 @@
 use super::StatementSpec;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, float, int, text};
+use crate::secrets::stored_order;
 use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_model::access::{AuditOutcome, AuditRecord};
@@ -26,7 +27,7 @@ const COLUMNS: &[Column] = &[
          built, quorum lost, forced recovery, taken back, dropped, collations differ, throttled, unthrottled or order.",
     ),
     text("epoch", "The database's epoch at the event. Empty for an order."),
-    text("reason", "The cause, or the order's statement."),
+    text("reason", "The cause, or the first 300 characters of the order's statement. `SHOW AUDIT` has all."),
     text("reported_by", "The node that reported the cause or took the order, or NULL."),
     text("from", "The replica that lost a role, such as the old primary, or NULL."),
     text("to", "The replica that gained a role, or NULL."),
@@ -81,7 +82,7 @@ fn order_row(map: &PartitionMap, order: &AuditRecord) -> ResultRow {
         "".into(),
         "order".into(),
         "".into(),
-        order.statement.as_str().into(),
+        stored_order(&order.statement).into(),
         map.name_of(order.node).into(),
         Null,
         Null,

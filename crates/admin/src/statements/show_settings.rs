@@ -6,6 +6,7 @@ use crate::language::setting::{shown, source, source_of};
 use crate::permission::Permission;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
+use crate::secrets::parameter_value;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::parameters::ParameterValue;
 use quorate_model::settings::parameter_roles::role_for_parameter;
@@ -90,10 +91,11 @@ impl AdminStatement for ShowSettings {
         let parameters = map.wanted_parameters(owner).into_iter().filter(|_| self.only.is_none());
         let of_parameter = |(name, value): (String, ParameterValue<'_>)| {
             let source = source_of(&value);
+            let text = parameter_value(&name, &value.text, session.role);
             let role = role_for_parameter(&name).name();
             vec![
                 name.into(),
-                value.text.into(),
+                text.into(),
                 Null,
                 "A parameter of PostgreSQL.".into(),
                 source.into(),

@@ -97,8 +97,12 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let (mut found, of_regions) =
-        tokio::join!(with_survey(context, &map, has_majority, complaints), geo_faults(context, &map));
+    let (mut found, of_regions, of_audit) = tokio::join!(
+        with_survey(context, &map, has_majority, complaints),
+        geo_faults(context, &map),
+        audit_faults(context, &map)
+    );
+    found.extend(of_audit);
     for (name, copies, Complaint { severity, state, detail }) in of_regions {
         let copies = copies.map(|copies| format!("{copies}/3"));
         found.push((
@@ -142,6 +146,26 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
     let first = vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
     Ok([first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect())
+}
+
+async fn audit_faults(context: &dyn AdminContext, map: &PartitionMap) -> Vec<(Severity, ResultRow)> {
+    let Some(trail) = context.audit_trail() else { return Vec::new() };
+    let severity = Severity::Degraded;
+    let mut rows = Vec::new();
+    for (node, detail) in trail.faults().await {
+        let name = map.name_of(node);
+        let row = vec![
+            "node".into(),
+            name.into(),
+            severity.name().into(),
+            "audit failing".into(),
+            Null,
+            Null,
+            detail.into(),
+        ];
+        rows.push((severity, row));
+    }
+    rows
 }
 
 /// Each with the name of its database or server, and its copies in the following region.

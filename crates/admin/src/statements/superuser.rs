@@ -20,7 +20,7 @@ pub const SPEC: StatementSpec = StatementSpec {
         let name = cursor.database()?;
         cursor.keyword("REASON")?;
         // It is recorded with the statement.
-        if cursor.text("the reason, in quotes")?.trim().is_empty() {
+        if cursor.public_text("the reason, in quotes")?.trim().is_empty() {
             return Err(SqlError::invalid_value("the reason must not be empty"));
         }
         Ok(Arc::new(GrantSuperuser(name)))

@@ -1,7 +1,7 @@
 //! `CREATE TOKEN`, `SHOW TOKENS` and `DROP TOKEN`: the tokens with which machines join.
 
 use super::StatementSpec;
-use crate::language::cursor::TokenCursor;
+use crate::language::cursor::{Exposure, TokenCursor};
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
@@ -35,7 +35,13 @@ pub const DROP: StatementSpec = StatementSpec {
     syntax: "DROP TOKEN id",
     help: "revokes a join token, but not the nodes that have joined with it",
     example: "DROP TOKEN t5f03a1c9",
-    parse: |cursor| Ok(Arc::new(DropToken { id: cursor.name("the id of a token")? })),
+    parse: |cursor| {
+        let at = cursor.at();
+        let id = cursor.name("the id of a token")?;
+        // Somebody may give the token in the place of its id.
+        cursor.classify(at, Exposure::IfAccepted);
+        Ok(Arc::new(DropToken { id }))
+    },
 };
 
 const ID: Column = text("id", "The token's id, for `DROP TOKEN`.");
@@ -49,7 +55,7 @@ const SHOW_COLUMNS: &[Column] = &[
 
 fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
     let valid = match cursor.accept("VALID") {
-        true => cursor.text("a time in quotes, as in '24h'")?,
+        true => cursor.public_text("a time in quotes, as in '24h'")?,
         false => DEFAULT_VALIDITY.to_owned(),
     };
     let valid = parse_validity(&valid).map_err(SqlError::invalid_value)?;

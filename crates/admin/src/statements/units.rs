@@ -4,12 +4,13 @@ use super::StatementSpec;
 use crate::language::setting::shown;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
+use crate::secrets::parameter_value;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::roles::PASSWORD;
 use quorate_model::settings::{
     GEO, Setting, SettingGroup, TIER, UNIT, UNIT_PENDING, UNIT_PURPOSE, UNIT_VERSION,
 };
-use quorate_model::{Database, PartitionMap, Server, ServerId, SettingOwner, SqlError};
+use quorate_model::{Database, OperatorRole, PartitionMap, Server, ServerId, SettingOwner, SqlError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -91,13 +92,15 @@ const OF_ONE: &[Column] = &[
 #[derive(Debug)]
 struct ShowUnit(String);
 
-fn set_on(map: &PartitionMap, owner: SettingOwner<'_>) -> Vec<(String, String)> {
+fn set_on(map: &PartitionMap, owner: SettingOwner<'_>, reader: OperatorRole) -> Vec<(String, String)> {
     let of_setting = |setting: &Setting| {
         let value = map.setting(owner, setting);
         let is_own = value.source.is_none_or(|source| source.scope() == owner.scope());
         is_own.then(|| (setting.name.to_owned(), shown(setting, &value.text)))
     };
-    owner.scope().settings().filter_map(of_setting).chain(map.own_parameters(owner)).collect()
+    let mut parameters = map.own_parameters(owner);
+    parameters.iter_mut().for_each(|(name, value)| *value = parameter_value(name, value, reader));
+    owner.scope().settings().filter_map(of_setting).chain(parameters).collect()
 }
 
 impl AdminStatement for ShowUnit {
@@ -119,7 +122,7 @@ impl AdminStatement for ShowUnit {
                 "server",
                 &server.name,
                 &[(".admin", server.admin.clone()), (".region", region)],
-                set_on(&map, SettingOwner::Server(server)),
+                set_on(&map, SettingOwner::Server(server), session.role),
             );
             for role in map.tenants.roles.get(&server.id).iter().flat_map(|roles| roles.roles.values()) {
                 let Some(fields) = &role.fields else { continue };
@@ -136,7 +139,12 @@ impl AdminStatement for ShowUnit {
                     // It changes when commits may have been lost, as in a restore.
                     (".history", format!("{}.{}", database.id, database.epoch.data_loss)),
                 ];
-                add("database", &database.name, &facts, set_on(&map, SettingOwner::Database(database)));
+                add(
+                    "database",
+                    &database.name,
+                    &facts,
+                    set_on(&map, SettingOwner::Database(database), session.role),
+                );
             }
         }
         Ok(StatementResult::Rows { tag: "SHOW", columns: OF_ONE, rows })

@@ -37,9 +37,9 @@ pub const STEP: StatementSpec = StatementSpec {
     example: "",
     parse: |cursor| {
         Ok(Arc::new(if cursor.accept("CLAIM") {
-            UpgradeStep::Claim { id: cursor.text("an id, in quotes")?, hold: cursor.accept("HOLD") }
+            UpgradeStep::Claim { id: cursor.public_text("an id, in quotes")?, hold: cursor.accept("HOLD") }
         } else if cursor.accept("LEAVE") {
-            UpgradeStep::Leave { id: cursor.text("an id, in quotes")? }
+            UpgradeStep::Leave { id: cursor.public_text("an id, in quotes")? }
         } else {
             cursor.keyword("NODE")?;
             UpgradeStep::Order { node: cursor.name("the name of a node")?, order: read_order(cursor)? }

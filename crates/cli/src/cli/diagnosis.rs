@@ -9,8 +9,10 @@ use clap::Args;
 use futures::{Stream, StreamExt, stream};
 use quorate_admin::language::quote;
 use quorate_admin::parser;
+use quorate_admin::secrets::parameter_value;
 use quorate_admin::statements::STATEMENTS;
 use quorate_admin::timestamp::iso8601;
+use quorate_model::OperatorRole;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,8 +20,8 @@ use std::path::PathBuf;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-/// Sessions show the text of tenants' statements, and the logs come as files.
-const UNREPORTED: [&str; 4] = ["SESSIONS", "TOKENS", "LOG", "HELP"];
+/// Sessions and the audit trail show the text of tenants' statements, and the logs come as files.
+const UNREPORTED: [&str; 5] = ["SESSIONS", "AUDIT", "TOKENS", "LOG", "HELP"];
 const STATEMENTS_AT_ONCE: usize = 8;
 
 #[derive(Args)]
@@ -154,7 +156,9 @@ async fn collect(client: &ClientArgs, report: &mut ReportFile) -> anyhow::Result
         Vec::from_iter(shown.filter(|text| parser::parse(text).is_ok()).chain(["CHECK CLUSTER".to_owned()]));
     let (mut summary, mut load, mut tables) = (Vec::new(), Vec::new(), answers(client, &statements));
     while let Some((at, answer)) = tables.next().await {
-        let (statement, table) = (&statements[at], report.take(&statements[at], answer)?);
+        let statement = &statements[at];
+        let mut table = report.take(statement, answer)?;
+        hide_custom_parameters(&mut table);
         report.add(&format!("{}.json", statement.to_lowercase().replace(' ', "-")), &table.to_json())?;
         match statement.as_str() {
             "SHOW STATUS" => summary = table.records(),
@@ -177,6 +181,17 @@ async fn collect(client: &ClientArgs, report: &mut ReportFile) -> anyhow::Result
     }
     let missing = report.missing.join("\n");
     report.add("missing.txt", &missing)
+}
+
+/// An admin's report shows no more of parameters than a viewer sees.
+fn hide_custom_parameters(table: &mut OutputTable) {
+    let position = |names: &[&str]| table.columns.iter().position(|column| names.contains(&column.as_str()));
+    let Some((name, value)) = position(&["parameter", "setting"]).zip(position(&["value"])) else { return };
+    for row in &mut table.rows {
+        if let Some((name, text)) = row[name].as_str().zip(row[value].as_str()) {
+            row[value] = parameter_value(name, text, OperatorRole::Viewer).into();
+        }
+    }
 }
 
 fn progress(left: usize, doing: &str) {

@@ -2,6 +2,7 @@
 
 mod admin;
 mod applicant;
+mod audit;
 mod certificate;
 mod client;
 mod diagnosis;
@@ -59,6 +60,8 @@ pub enum CliCommand {
     Logs(diagnosis::LogsArgs),
     /// Write a zip file with the cluster's state, and the configuration, metrics and logs of every node that answers.
     Report(diagnosis::ReportArgs),
+    /// Print the audit trail: operators' logins, statements and sessions, and what tenants have created and dropped.
+    Audit(audit::AuditArgs),
     #[command(about = about("EXPLAIN FAILOVER"))]
     Explain(orders::ExplainArgs),
     #[command(flatten)]
@@ -184,6 +187,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Top(args) => block_on(top::run(args)),
         CliCommand::Doctor(args) => block_on(diagnosis::doctor(args)),
         CliCommand::Logs(args) => block_on(diagnosis::logs(args)),
+        CliCommand::Audit(args) => block_on(audit::run(args)),
         CliCommand::Report(args) => block_on(diagnosis::report(args)),
         CliCommand::Explain(args) => block_on(orders::explain(args)),
         CliCommand::Switchover(args) => block_on(orders::switchover(args)),

@@ -116,6 +116,15 @@ impl OutputArgs {
         Ok(())
     }
 
+    /// Prints a part of a table that may not fit into memory. All parts make one JSON array, or have one header.
+    pub fn page(&self, page: &OutputTable, is_first: bool, is_last: bool) -> io::Result<()> {
+        if self.is_for_people() {
+            self.table(page)
+        } else {
+            print(&render_page(page, self.format(), is_first, is_last))
+        }
+    }
+
     /// A single result: `text` for people, and for scripts one object or one row.
     pub fn record(&self, text: &str, fields: &[(&str, Value)]) -> io::Result<()> {
         let (columns, row): (Vec<_>, Vec<_>) =
@@ -126,6 +135,20 @@ impl OutputArgs {
             OutputFormat::Tsv | OutputFormat::Csv => self.table(&OutputTable { columns, rows: vec![row] }),
         }
     }
+}
+
+fn render_page(page: &OutputTable, format: OutputFormat, is_first: bool, is_last: bool) -> String {
+    let mut text = render(page, format);
+    let is_json = format == OutputFormat::Json;
+    if is_json && !is_last {
+        text.pop();
+    }
+    if is_json && !is_first {
+        text.replace_range(..1, if page.rows.is_empty() { "" } else { "," });
+    } else if !is_first {
+        text.drain(..text.find('\n').map_or(text.len(), |end| end + 1));
+    }
+    text
 }
 
 fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> String {
@@ -219,6 +242,14 @@ pub fn say(text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pages_make_one_document() {
+        let page = OutputTable { columns: vec!["a".into()], rows: vec![vec![1.into()]] };
+        let both = |format| [true, false].map(|is_first| render_page(&page, format, is_first, !is_first));
+        assert_eq!(both(OutputFormat::Json).concat(), r#"[{"a":1},{"a":1}]"#);
+        assert_eq!(both(OutputFormat::Csv), ["a\n1", "1"]);
+    }
 
     #[test]
     fn text_in_a_csv_stays_text() {

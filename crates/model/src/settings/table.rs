@@ -69,6 +69,10 @@ settings! {
     HTTP_ALLOW "http_allow": Networks = "all", CLUSTER, Access, needs AccessControl;
     /// Whether metrics need an API token, of any role.
     METRICS_AUTH "metrics_auth": Choice(&["none", "token"]) = "none", CLUSTER, Access, needs AccessControl;
+    /// How long audit records are kept.
+    AUDIT_KEEP "audit_keep": Seconds(1, CENTURY_S) = "7776000", CLUSTER, Access, needs AccessControl;
+    /// The audit trail's size on a node. Each kind of record has a share, beyond which its oldest are deleted.
+    AUDIT_SIZE "audit_size": Quantity(Bytes, MB, 1 << 36) = "1073741824", CLUSTER, Access, needs AccessControl;
     /// The server's admin login may create databases until it has this many.
     MAX_DATABASES "max_databases": Integer(0, u32::MAX) = "32", SERVER, Access;
     /// Further extensions that the tenant may create, of those that need a superuser.

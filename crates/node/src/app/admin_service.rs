@@ -48,6 +48,7 @@ pub struct AdminService {
     pub geo: quorate_geo::Geo,
     /// Set once the map is read. The admin port answers before that, to tell what the node waits for.
     pub serving: OnceLock<ServingParts>,
+    pub(super) audit_trail: quorate_audit::AuditTrail,
     /// When a read barrier last succeeded, or 0.
     pub(super) confirmed_ms: AtomicU64,
 }
@@ -217,6 +218,10 @@ impl AdminContext for AdminService {
 
     fn session_control(&self) -> Option<SessionControl> {
         self.serving.get().map(|parts| parts.sessions.clone())
+    }
+
+    fn audit_trail(&self) -> Option<quorate_audit::AuditTrail> {
+        Some(self.audit_trail.clone())
     }
 
     fn backups(&self) -> Option<Backups> {

@@ -37,6 +37,7 @@ use crate::enrolment::standing::{self, Standing};
 use crate::governor::{self, Condition, GovernorParts};
 use crate::rotation::NodeSecrets;
 use crate::watchdog::Watchdog;
+use quorate_audit::{AuditParts, AuditTrail};
 use quorate_backup::BackupParts;
 use quorate_clock::unix_ms;
 use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap, Release};
@@ -213,7 +214,16 @@ pub async fn open(
         directory.addresses().into_iter().map(|(node, known)| (node, known.address)).collect()
     });
     let geo = quorate_geo::Geo::open(map.clone(), &peers, addresses, config.listen.peer.ip());
+    let audited_map = map.clone();
+    let audit_parts = AuditParts {
+        node_name: config.name.clone(),
+        directory: plan.data_dir.join("audit"),
+        peers: peers.clone(),
+        map: Box::new(move || audited_map.last_known()),
+        map_changes: map.watch(),
+    };
     let operator = Arc::new(AdminService {
+        audit_trail: AuditTrail::start(audit_parts, &transport_stop),
         confirmed_ms: Default::default(),
         node,
         config: own,
@@ -329,6 +339,7 @@ impl App {
             admission,
             stop.clone(),
         )?;
+        proxy.session_control().set_audit_trail(self.operator.audit_trail.clone());
         for (name, runtime) in proxy.runtimes() {
             plan.watchdog.watch(name, runtime.clone());
         }
@@ -381,6 +392,7 @@ impl App {
             tracing::warn!("not every instance stopped in time");
         }
         governor::clean_up();
+        self.operator.audit_trail.flush().await;
         self.transport_stop.cancel();
         self.operator.map.shutdown().await;
     }

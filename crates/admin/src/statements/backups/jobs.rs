@@ -39,7 +39,7 @@ pub const CREATE_POINT: StatementSpec = StatementSpec {
     help: "names the present state for RESTORE DATABASE, and waits until it is in the archive",
     example: "CREATE RESTORE POINT 'before_deploy' FOR shop.app",
     parse: |cursor| {
-        let name = cursor.text("").or_else(|_| cursor.name("the restore point's name"))?;
+        let name = cursor.public_text("").or_else(|_| cursor.name("the restore point's name"))?;
         if !(1..=MAX_NAME).contains(&name.len()) || name.contains(char::is_control) {
             return Err(SqlError::invalid_name(format!(
                 "a restore point's name has 1 to {MAX_NAME} bytes, on one line"

@@ -15,12 +15,12 @@ pub fn read_point(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, SqlError
     }
     if cursor.accept("NAME") {
         return Ok(RestorePoint::At(RestoreTarget::Name(
-            cursor.text("the restore point's name, in quotes")?,
+            cursor.public_text("the restore point's name, in quotes")?,
         )));
     }
     let _ = cursor.accept("TIMESTAMP") || cursor.accept("TIMESTAMPTZ");
     let (is_position, at) = (cursor.accept("LSN"), cursor.at());
-    let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
+    let text = cursor.public_text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
     let point =
         parse(&text).filter(|point| !is_position || matches!(point, RestorePoint::At(RestoreTarget::Lsn(_))));
     point.ok_or_else(|| {
@@ -48,7 +48,7 @@ fn parse(given: &str) -> Option<RestorePoint> {
 }
 
 /// Without an offset it is in UTC, like every time that the admin port shows.
-fn time(lower: &str) -> Option<Moment> {
+pub fn time(lower: &str) -> Option<Moment> {
     let mut text = lower
         .trim_end_matches("utc")
         .trim_end_matches("gmt")

@@ -90,7 +90,7 @@ pub fn check_one_cluster<'a>(archives: impl Iterator<Item = &'a StoredArchive>) 
 }
 
 pub fn read_address(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
-    let (at, text) = (cursor.at(), cursor.text("the archive's address, in quotes")?);
+    let (at, text) = (cursor.at(), cursor.public_text("the archive's address, in quotes")?);
     text.parse::<StoreAddress>().map_err(|error| SqlError::invalid_value(error.to_string()).at(at))?;
     Ok(text.trim().to_owned())
 }
@@ -110,10 +110,10 @@ pub fn read_foreign_option(
     cursor: &mut TokenCursor<'_>,
 ) -> Result<bool, SqlError> {
     if cursor.accept("FOLDER") {
-        archive.folder = Some(cursor.text("a folder of SHOW RESTORE POINTS, in quotes")?);
+        archive.folder = Some(cursor.public_text("a folder of SHOW RESTORE POINTS, in quotes")?);
     } else if cursor.accept("CLUSTER") {
         archive.cluster =
-            Some(cursor.text("a cluster of SHOW RESTORE POINTS, in quotes")?.trim().to_lowercase());
+            Some(cursor.public_text("a cluster of SHOW RESTORE POINTS, in quotes")?.trim().to_lowercase());
     } else if cursor.accept("RECOVERY") {
         cursor.keyword("KEY")?;
         let (at, text) = (cursor.at(), cursor.text("the content of the key's file, in quotes")?);

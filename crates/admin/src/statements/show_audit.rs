@@ -1,0 +1,176 @@
+//! `SHOW AUDIT`: one page of the audit trail.
+
+use super::StatementSpec;
+use super::backups::point::time;
+use crate::language::cursor::TokenCursor;
+use crate::permission::Permission;
+use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
+use crate::statement::{AdminStatement, SharedStatement, StatementContext};
+use crate::timestamp::iso8601;
+use quorate_audit::{AuditId, AuditKind, AuditLine, AuditQuery};
+use quorate_model::SqlError;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "AUDIT"],
+    permission: Permission::ADMIN,
+    syntax: "SHOW AUDIT [SINCE 'time'] [AFTER 'id'] [UNTIL 'time'] [OPERATOR name] [KIND kind] [LIMIT n]",
+    help: "lists the first 1,000 records of the audit trail that match, from all nodes, by time",
+    example: "SHOW AUDIT SINCE '2 hours ago' KIND change",
+    parse,
+};
+
+const COLUMNS: &[Column] = &[
+    text("time", "ISO 8601 in UTC, by the clock of the recording node."),
+    text(
+        "kind",
+        "change, own_password, refused, read, login, failed_login, superuser, granted_login, tenant_database or \
+         tenant_role.",
+    ),
+    text("operator", "A login, a token, or a uid at the socket. NULL for a tenant."),
+    text("client", "The operator's address, or socket."),
+    text("statement", "The statement, with its secrets hidden."),
+    text("outcome", "Such as started, done, denied, or failed with the error."),
+    text("target", "A tenant's database, or the port of a login: admin, socket or http."),
+    text("role", "The PostgreSQL role that acted."),
+    int("session", "The id of a superuser's or a granted session."),
+    int("count", "How many such events the record stands for."),
+    text("node", "The node that recorded it."),
+    text("id", "Identifies the record, for `AFTER`."),
+    boolean("more", "Whether further records match beyond this result."),
+];
+
+const DEFAULT_LIMIT: usize = 1_000;
+const MAX_LIMIT: usize = 10_000;
+/// Gaps that a warning names.
+const MAX_NAMED: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TimeBound {
+    AtMs(u64),
+    AgoMs(u64),
+}
+
+impl TimeBound {
+    fn parse(text: &str) -> Option<TimeBound> {
+        let lower = text.trim().to_ascii_lowercase();
+        if let Some(moment) = time(&lower).or_else(|| time(&format!("{lower} 00:00"))) {
+            return Some(TimeBound::AtMs(moment.timestamp_millis().try_into().unwrap_or(0)));
+        }
+        let span = humantime::parse_duration(text.trim().trim_end_matches("ago").trim_end()).ok()?;
+        Some(TimeBound::AgoMs(span.as_millis().try_into().ok()?))
+    }
+
+    fn read(cursor: &mut TokenCursor<'_>) -> Result<TimeBound, SqlError> {
+        let at = cursor.at();
+        TimeBound::parse(&cursor.public_text("a time in quotes")?).ok_or_else(|| {
+            SqlError::invalid_time("this is not a time")
+                .at(at)
+                .hint("Write '2026-03-01', '2026-03-01 14:02:11+01', '2 hours ago' or '7d'.")
+        })
+    }
+
+    fn unix_ms(self, now_ms: u64) -> u64 {
+        match self {
+            TimeBound::AtMs(at_ms) => at_ms,
+            TimeBound::AgoMs(span_ms) => now_ms.saturating_sub(span_ms),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ShowAudit {
+    since: Option<TimeBound>,
+    until: Option<TimeBound>,
+    query: AuditQuery,
+}
+
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<SharedStatement, SqlError> {
+    let mut query = AuditQuery { limit: DEFAULT_LIMIT, ..AuditQuery::default() };
+    let since = cursor.accept("SINCE").then(|| TimeBound::read(cursor)).transpose()?;
+    if cursor.accept("AFTER") {
+        let id = AuditId::parse(&cursor.public_text("the id of a record, in quotes")?);
+        query.after =
+            Some(id.ok_or_else(|| SqlError::invalid_value("AFTER takes a value of the column id"))?);
+    }
+    let until = cursor.accept("UNTIL").then(|| TimeBound::read(cursor)).transpose()?;
+    query.operator = cursor.accept("OPERATOR").then(|| cursor.name("the name of an operator")).transpose()?;
+    if cursor.accept("KIND") {
+        let unknown = || {
+            let hint = format!("The kinds are {}.", AuditKind::ALL.map(AuditKind::name).join(", "));
+            SqlError::invalid_value("the audit trail has no such kind").hint(hint)
+        };
+        query.kind = Some(AuditKind::named(&cursor.name("a kind of record")?).ok_or_else(unknown)?);
+    }
+    if cursor.accept("LIMIT") {
+        let limit = cursor.text_or_number("a number of records")?.parse().ok();
+        query.limit = limit
+            .filter(|limit| (1..=MAX_LIMIT).contains(limit))
+            .ok_or_else(|| SqlError::invalid_value(format!("LIMIT is a number from 1 to {MAX_LIMIT}")))?;
+    }
+    Ok(Arc::new(ShowAudit { since, until, query }))
+}
+
+impl AdminStatement for ShowAudit {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        let missing = || SqlError::unavailable("this node has no audit trail").hint("Ask another node.");
+        let trail = session.context.audit_trail().ok_or_else(missing)?;
+        let now_ms = session.context.now_ms();
+        let since_ms = self.since.map_or(0, |since| since.unix_ms(now_ms));
+        let until_ms = self.until.map(|until| until.unix_ms(now_ms));
+        let mut page = trail.search(AuditQuery { since_ms, until_ms, ..self.query.clone() }).await;
+        if !page.gaps.is_empty() {
+            page.gaps.truncate(MAX_NAMED);
+            session.warn(format!("the audit trail may be incomplete: {}", page.gaps.join("; "))).await;
+        }
+        let has_more = page.next.is_some();
+        if let Some(last) = page.lines.keys().next_back().filter(|_| has_more) {
+            session.notice(format!("more records follow; go on with AFTER '{last}'")).await;
+        }
+        let rows = page.lines.into_values().map(|line| row(line, has_more)).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn row(line: AuditLine, has_more: bool) -> ResultRow {
+    let AuditLine { id, node, count, event } = line;
+    // A client's text must not steer the operator's terminal.
+    let shown =
+        |text: String| ResultValue::from((!text.is_empty()).then(|| text.replace(char::is_control, " ")));
+    vec![
+        iso8601(id.at_ms).into(),
+        event.kind.name().into(),
+        shown(event.operator),
+        shown(event.client),
+        shown(event.statement),
+        shown(event.outcome),
+        shown(event.target),
+        shown(event.role),
+        event.session.into(),
+        count.into(),
+        node.into(),
+        id.to_string().into(),
+        has_more.into(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_a_date_a_moment_or_a_span() {
+        for text in ["1970-01-02", "1970-01-02T00:00:00.000Z", "1970-01-02 01:00+01", "1d", "24 hours ago"] {
+            assert_eq!(
+                TimeBound::parse(text).map(|time| time.unix_ms(2 * 86_400_000)),
+                Some(86_400_000),
+                "{text}"
+            );
+        }
+        assert_eq!(["", "7", "soon"].map(TimeBound::parse), [None; 3]);
+    }
+}

@@ -1,0 +1,67 @@
+//! Audit records of what tenants create and drop.
+
+use crate::context::Tenancy;
+use postgres_protocol::escape::escape_identifier;
+use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
+use quorate_model::roles::RoleChange;
+use quorate_model::{Database, Server, SqlError};
+use quorate_proxy::sql::server::DatabaseStatement;
+
+/// A statement that creates, drops or renames a database, and whose start is recorded.
+pub struct DatabaseAudit {
+    trail: AuditTrail,
+    start: AuditEvent,
+}
+
+impl DatabaseAudit {
+    /// Returns `None` for other statements.
+    pub async fn begin(
+        tenancy: &Tenancy,
+        server: &Server,
+        role: &str,
+        order: &DatabaseStatement,
+    ) -> Option<DatabaseAudit> {
+        let (verb, name, rest) = match order {
+            DatabaseStatement::Create { name, .. } => ("CREATE", name, String::new()),
+            DatabaseStatement::Drop { name, force: true, .. } => ("DROP", name, " WITH (FORCE)".to_owned()),
+            DatabaseStatement::Drop { name, .. } => ("DROP", name, String::new()),
+            DatabaseStatement::Rename { name, to } => {
+                ("ALTER", name, format!(" RENAME TO {}", escape_identifier(to)))
+            }
+            _ => return None,
+        };
+        let trail = tenancy.parts.sessions.audit_trail()?;
+        let start = AuditEvent {
+            target: format!("{}.{name}", server.name),
+            role: role.to_owned(),
+            statement: format!("{verb} DATABASE {}{rest}", escape_identifier(name)),
+            ..AuditEvent::new(AuditKind::TenantDatabase, "started")
+        };
+        trail.record(start.clone());
+        trail.until_copied(AuditTrail::START_WAIT).await;
+        Some(DatabaseAudit { trail, start })
+    }
+
+    pub async fn end(self, error: Option<&SqlError>) {
+        let outcome = error.map_or("done".to_owned(), |error| format!("failed: {}", error.code));
+        self.trail.record(AuditEvent { outcome, ..self.start });
+        self.trail.until_copied(AuditTrail::RESULT_WAIT).await;
+    }
+}
+
+/// The changes were found in the catalog, which does not say who made them.
+pub fn record_roles(tenancy: &Tenancy, database: &Database, changes: &[RoleChange]) {
+    let Some(trail) = tenancy.parts.sessions.audit_trail() else { return };
+    for change in changes {
+        let verb = match change {
+            RoleChange { fields: None, .. } => "DROP",
+            RoleChange { id: None, inherited: None, .. } => "CREATE",
+            _ => continue,
+        };
+        trail.record(AuditEvent {
+            target: tenancy.map().full_name(database),
+            statement: format!("{verb} ROLE {}", escape_identifier(&change.name)),
+            ..AuditEvent::new(AuditKind::TenantRole, "done")
+        });
+    }
+}
