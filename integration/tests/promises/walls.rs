@@ -1,5 +1,6 @@
 //! Promise: no tenant, no node and no stranger can hurt the others.
 
+mod audit;
 mod backends;
 mod nodes;
 mod operators;
@@ -25,6 +26,7 @@ fn operators_tenants_and_strangers_get_only_what_is_theirs() {
         // That step has switched over.
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         passwords::sessions_end(cluster).await.context("ending sessions")?;
+        audit::actions_are_recorded_without_secrets(cluster).await.context("audit trail and secrets")?;
         passwords::guesses(cluster).await.context("guesses")?;
         tenants::role_is_confined(&cluster.nodes()[0].app()).await.context("a tenant's role")?;
         strangers::are_turned_away_at_once(cluster).await.context("strangers")?;
