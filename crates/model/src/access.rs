@@ -10,6 +10,7 @@ pub use {AccessState as AccessBook, AuditOutcome as OrderOutcome, AuditRecord as
 
 pub const MAX_OPERATORS: usize = 256;
 pub const MAX_API_TOKENS: usize = 256;
+pub const MAX_GRANTS: usize = 10_000;
 /// Orders that are kept, beside the events.
 pub const MAX_AUDIT_RECORDS: usize = 512;
 /// Those among them that anybody may give, so that a viewer cannot push the others out.
@@ -53,6 +54,23 @@ pub struct ApiToken {
     pub role: OperatorRole,
     pub expires_ms: Option<u64>,
     pub created_by: String,
+}
+
+/// A login from `GRANT LOGIN` or `GRANT SUPERUSER`. Its verifier is only in the memory of the node that has granted it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GrantRecord {
+    /// The only node that admits the login.
+    pub node: NodeId,
+    pub server: ServerId,
+    /// The database of a superuser session. Without one, the grant is for the server's admin login.
+    pub superuser_of: Option<DatabaseId>,
+    /// The operator or API token that has asked for the grant.
+    pub owner: String,
+    pub reason: String,
+    pub expires_ms: u64,
+    /// A revoked grant stays in the map until its node has ended it.
+    pub is_revoked: bool,
 }
 
 /// Each may do what the ones before it may.
@@ -198,4 +216,10 @@ pub enum AccessCommand {
         token: Extensible<ApiToken>,
     },
     DropApiToken(String),
+    /// Records a node's grants by name, and forgets those that the node has ended. Since 0.10, like the next.
+    ReportGrants {
+        held: BTreeMap<String, Extensible<GrantRecord>>,
+        ended: Vec<String>,
+    },
+    RevokeGrant(String),
 }

@@ -65,6 +65,9 @@ pub struct PartitionMap {
     pub usage: UsageHistory,
     pub regions: CopyOnWrite<Regions>,
     pub api_tokens: CopyOnWrite<BTreeMap<String, crate::Extensible<crate::access::ApiToken>>>,
+    pub grants: CopyOnWrite<BTreeMap<String, crate::Extensible<crate::access::GrantRecord>>>,
+    /// The key that replaces [`Regions::key`] once every paired region accepts it.
+    pub next_region_key: Option<crate::regions::RegionSecret>,
 }
 
 impl PartitionMap {

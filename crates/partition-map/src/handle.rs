@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{CallError, PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +28,8 @@ pub const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The pause after a failed request.
 const ASK_PAUSE: Duration = Duration::from_millis(15);
+/// How long a node may take to apply what is committed, before it counts as lagging.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 const FURTHER_WITNESSES: usize = 8;
 /// The largest command, encoded.
@@ -289,6 +291,35 @@ impl MapHandle {
                 Err(_) => Err(MapError::Timeout(ASK_TIMEOUT)),
             }
         })
+    }
+
+    /// Waits until the maps of `nodes` show all that is committed now. Returns the nodes that have not confirmed that in
+    /// time, as a node of release 0.9 never does.
+    pub fn lagging(&self, nodes: BTreeSet<NodeId>) -> BoxFuture<'_, BTreeSet<NodeId>> {
+        Box::pin(async move {
+            if nodes.is_empty() || self.read_barrier().await.is_err() {
+                return nodes;
+            }
+            let index = *self.0.applied.borrow();
+            let check = |node| async move {
+                let has_applied = timeout(APPLY_TIMEOUT, self.until_applied(node, index)).await;
+                (has_applied != Ok(true)).then_some(node)
+            };
+            futures::future::join_all(nodes.into_iter().map(check)).await.into_iter().flatten().collect()
+        })
+    }
+
+    /// Returns false if the node refuses the question.
+    async fn until_applied(&self, node: NodeId, index: Option<LogId>) -> bool {
+        loop {
+            let answer =
+                self.0.peers.call(node, Service::Map, encode(&MapRequest::Applied), REQUEST_TIMEOUT).await;
+            match answer.map(|body| decode(&body)) {
+                Ok(Ok(MapResponse::Index(applied))) if at_least(applied, index) => return true,
+                Err(CallError::Refused(_)) => return false,
+                _ => sleep(ASK_PAUSE).await,
+            }
+        }
     }
 
     /// Stops Raft and closes the log. Every acknowledged entry is already on disk.

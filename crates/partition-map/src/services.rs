@@ -93,6 +93,7 @@ impl MapService {
         match question {
             MapRequest::Leave { .. } if self.shown.is_removed(from) => MapResponse::Uncertain,
             MapRequest::LogEnd => responder::log_end(&self.store, self.store.last()),
+            MapRequest::Applied => MapResponse::Index(*self.shown.applied.borrow()),
             MapRequest::Propose(proposal) => self.propose(from, *proposal).await,
             MapRequest::ReadIndex => self.read_index().await,
             MapRequest::WouldVote { last } => MapResponse::Poll(self.contact.would_vote(

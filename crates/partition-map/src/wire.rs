@@ -51,6 +51,8 @@ pub(crate) enum MapRequest {
     Rejoin,
     /// Since 0.9.
     LogEnd,
+    /// Asks for the last entry that the receiver's map shows. Since 0.10.
+    Applied,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

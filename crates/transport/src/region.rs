@@ -73,15 +73,23 @@ impl RegionKey {
         address: SocketAddr,
         theirs: Fingerprint,
     ) -> Result<PeerStream, EnrolmentError> {
+        self.connect_to_any(address, &[theirs]).await
+    }
+
+    /// Like [`RegionKey::connect`], for a cluster that is rotating its key.
+    pub async fn connect_to_any(
+        &self,
+        address: SocketAddr,
+        theirs: &[Fingerprint],
+    ) -> Result<PeerStream, EnrolmentError> {
         let connecting = async {
             let tcp = TcpStream::connect(address).await?;
             crate::dial::tune(&tcp, false)?;
             TlsConnector::from(self.client.clone()).connect(address.ip().into(), ReadAhead::new(tcp)).await
         };
         let stream = connecting.await.map_err(EnrolmentError::NotConnected)?;
-        if leaf(stream.get_ref().1.peer_certificates()).map(|facts| fingerprint(&facts.public_key))
-            != Some(theirs)
-        {
+        let certificate = leaf(stream.get_ref().1.peer_certificates());
+        if certificate.is_none_or(|facts| !theirs.contains(&fingerprint(&facts.public_key))) {
             return Err(EnrolmentError::OtherAuthority);
         }
         Ok(PeerStream::own(TlsStream::Client(stream)))

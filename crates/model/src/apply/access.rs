@@ -3,7 +3,7 @@
 use super::names::check_name;
 use crate::access::{
     AccessCommand, AuditRecord, FormerPassword, MAX_API_TOKENS, MAX_AUDIT_RECORDS, MAX_MINOR_ORDERS,
-    MAX_OPERATORS, Verifier,
+    MAX_OPERATORS, OperatorRole, Verifier,
 };
 use crate::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
 use crate::{CommandError, CommandResult, DatabaseId, PartitionMap, ServerId};
@@ -23,15 +23,23 @@ impl PartitionMap {
                 self.access.operators.insert(name, operator);
             }
             AccessCommand::AlterOperator { name, role, verifier } => {
-                let operator =
-                    self.access.operators.get_mut(&name).ok_or(CommandError::NoSuchOperator(name))?;
+                let unknown = || CommandError::NoSuchOperator(name.clone());
+                let operator = self.access.operators.get_mut(&name).ok_or_else(unknown)?;
                 operator.role = role.unwrap_or(operator.role);
+                let loses_grants = verifier.is_some() || operator.role < OperatorRole::Admin;
                 if let Some(verifier) = verifier {
                     operator.verifier = verifier;
                 }
+                if loses_grants {
+                    self.revoke_grants_of(&name);
+                }
             }
             AccessCommand::DropOperator(name) => {
-                self.access.operators.remove(&name).ok_or(CommandError::NoSuchOperator(name))?;
+                self.access
+                    .operators
+                    .remove(&name)
+                    .ok_or_else(|| CommandError::NoSuchOperator(name.clone()))?;
+                self.revoke_grants_of(&name);
             }
             AccessCommand::CreateApiToken { name, token } => {
                 check_name("token", &name)?;
@@ -44,7 +52,12 @@ impl PartitionMap {
                 }
                 self.api_tokens.insert(name, token);
             }
-            AccessCommand::DropApiToken(name) => _ = self.api_tokens.remove(&name),
+            AccessCommand::DropApiToken(name) => {
+                self.api_tokens.remove(&name);
+                self.revoke_grants_of(&format!("token {name}"));
+            }
+            AccessCommand::ReportGrants { held, ended } => self.report_grants(held, &ended)?,
+            AccessCommand::RevokeGrant(name) => self.revoke_grant(&name),
             AccessCommand::RecordOrder(order) => self.record_order(order),
             AccessCommand::SetServerTls { server, rule } => {
                 let server = self.id_of_server(server)?;

@@ -57,11 +57,13 @@ impl PartitionMap {
                     peer.addresses = addresses;
                 }
             }
+            RegionCommand::RotateKey(step) => self.rotate_region_key(step)?,
             RegionCommand::Drop(name) => {
                 self.forget_servers_of(&name)?;
                 self.regions.all.remove(&name).ok_or(CommandError::NoSuchRegion(name))?;
                 if self.regions.all.is_empty() {
                     self.regions.key = None;
+                    self.next_region_key = None;
                 }
             }
         }

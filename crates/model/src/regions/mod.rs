@@ -40,6 +40,9 @@ pub struct Region {
     pub revision: u64,
     /// The keys of its servers that are no longer copied, until it has forgotten them.
     pub ended: std::collections::BTreeSet<String>,
+    /// While the region rotates its key, the new key is accepted beside the current one. Since 0.10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_key: Option<Fingerprint>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +89,21 @@ pub enum RegionCommand {
         addresses: Vec<String>,
     },
     Drop(String),
+    /// Since 0.10.
+    RotateKey(RegionKeyStep),
+}
+
+/// The steps of a rotation, in their order. The link works after each of them, and each may be repeated or arrive late.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RegionKeyStep {
+    /// The rotating cluster records its next key, unless it has one.
+    Prepare(RegionSecret),
+    /// A paired cluster accepts `next` from the region that has proved `current`.
+    Accept { current: Fingerprint, next: Fingerprint },
+    /// The rotating cluster changes to its next key.
+    Use { key: RegionSecret, accepted_by: Vec<ClusterId> },
+    /// A paired cluster forgets the key before this one.
+    Confirm(Fingerprint),
 }
 
 impl fmt::Debug for RegionSecret {
@@ -100,7 +118,12 @@ impl Regions {
     }
 
     pub fn with_key(&self, key: &Fingerprint) -> Option<(&String, &RegionPeer)> {
-        self.peers().find(|(_, peer)| peer.key == *key)
+        self.peers().find(|(name, peer)| peer.key == *key || self.all[*name].0.next_key == Some(*key))
+    }
+
+    /// The new key of a region that is rotating its key.
+    pub fn next_key_of(&self, peer: &RegionPeer) -> Option<Fingerprint> {
+        self.all.get(self.with_key(&peer.key)?.0)?.0.next_key
     }
 
     /// The region that this token is for, if that peer may use it now.

@@ -73,7 +73,8 @@ macro_rules! sections {
 sections! {
     state: recent, last_applied, membership;
     map: nodes, servers, databases, operations, events, cluster_settings, node_facts, database_facts, roster,
-        objectives, fleet, availability, access, tenants, backups, usage, regions, api_tokens;
+        objectives, fleet, availability, access, tenants, backups, usage, regions, api_tokens, grants,
+        next_region_key;
 }
 
 #[cfg(test)]

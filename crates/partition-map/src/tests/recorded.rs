@@ -116,7 +116,9 @@ fn recorded_snapshots() {
         .postcard::<quorate_model::regions::Regions>("regions")
         .postcard::<BTreeMap<String, quorate_model::Extensible<quorate_model::access::ApiToken>>>(
             "api tokens",
-        );
+        )
+        .postcard::<BTreeMap<String, quorate_model::Extensible<quorate_model::access::GrantRecord>>>("grants")
+        .postcard::<Option<quorate_model::regions::RegionSecret>>("next region key");
     for format in legacy::FIRST..=legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }
