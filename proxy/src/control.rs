@@ -2,10 +2,13 @@
 
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session::context::ProxyContext;
-use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter};
+use crate::session::tickets::{GrantOwnerCheck, LOGIN_LIFE, TICKET_LIFE};
+use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter, SessionGrant};
 use crate::traffic::TrafficByDatabase;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use quorate_clock::unix_ms;
+use quorate_model::access::GrantRecord;
 use quorate_model::{DatabaseId, Feature, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -204,18 +207,56 @@ impl SessionControl {
         }
     }
 
-    /// Returns the password of one superuser session through this node's client port.
+    /// Returns the name and the password of a login at this node's client port, unless it has too many.
+    pub fn grant(&self, record: GrantRecord, has_owner: GrantOwnerCheck) -> Option<(String, String)> {
+        self.0.tickets.grant(GrantRecord { node: self.0.config.node, ..record }, has_owner)
+    }
+
+    /// Returns the password of one superuser session, which does not end with its operator.
     pub fn issue_ticket(&self, database: DatabaseId, operator: &str) -> String {
-        self.0.tickets.issue(database, operator)
+        let record = GrantRecord {
+            server: self.0.map.borrow().databases.get(&database).map(|of| of.server).unwrap_or_default(),
+            superuser_of: Some(database),
+            owner: operator.to_owned(),
+            expires_ms: unix_ms() + TICKET_LIFE.as_millis() as u64,
+            ..GrantRecord::default()
+        };
+        self.grant(record, Box::new(|_, _| true)).unwrap_or_default().1
     }
 
-    /// Returns a user name and a password by which this node's client port admits the server's admin login.
+    /// Like [`SessionControl::grant`], for the server's admin login and without an owner.
     pub fn grant_login(&self, server: quorate_model::ServerId) -> Option<(String, String)> {
-        self.0.tickets.grant_login(server)
+        let expires_ms = unix_ms() + LOGIN_LIFE.as_millis() as u64;
+        self.grant(GrantRecord { server, expires_ms, ..GrantRecord::default() }, Box::new(|_, _| true))
     }
 
+    /// Ends a grant of this node, and its sessions. Returns false if there is none of that name.
     pub fn revoke_login(&self, user: &str) -> bool {
-        self.0.tickets.revoke_login(user)
+        self.0.tickets.revoke(user)
+    }
+
+    /// Ends this node's grants that are no longer valid, and their sessions.
+    pub fn sweep_grants(&self) {
+        // While the map is borrowed, no grant can come from a newer one.
+        self.0.tickets.sweep(&self.0.map.borrow(), unix_ms());
+    }
+
+    /// This node's valid grants, by name.
+    pub fn grants_here(&self) -> BTreeMap<String, GrantRecord> {
+        self.sweep_grants();
+        self.0.tickets.records()
+    }
+
+    /// The grants of the sessions of all nodes that answer, by the sessions' ids.
+    pub async fn granted_sessions(&self) -> BTreeMap<u64, SessionGrant> {
+        let mut all = BTreeMap::new();
+        let mut answers = self.ask_all(ProxyRequest::GrantedSessions);
+        while let Some((_, answer)) = answers.next().await {
+            if let Some(ProxyResponse::GrantedSessions(sessions)) = answer {
+                all.extend(sessions);
+            }
+        }
+        all
     }
 
     /// The first sessions that have entered at this node.

@@ -52,6 +52,7 @@ mod traffic;
 pub use config::{DoorRules, ProxyConfig, default_workers};
 pub use control::{SessionControl, SessionListing};
 pub use entry::InMemoryProxy;
+pub use gate::queries::RoleRecord;
 pub use gate::{
     BackendActivity, BackendInterruption, Commits, CpuTreatment, DrainResult, Gate, GateConnection, GateView,
     Gates, InstanceActivity, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
@@ -62,10 +63,10 @@ pub use neighbours::{OtherRegion, ProxyPeers};
 pub use pool::PoolRow;
 pub use quorate_sql as sql;
 pub use rpc::{ProxyRequest, ProxyResponse};
-pub use server_agent::{ServerAgent, ServerAnswer, helpers_of};
+pub use server_agent::{ServerAgent, ServerAnswer, helpers_of, revokes_login};
 pub use session::commit_outcome::LOST_ANSWERS;
-pub use session::tickets::{LOGIN_LIFE, TICKET_LIFE};
-pub use session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter};
+pub use session::tickets::{GrantOwnerCheck, LOGIN_LIFE, TICKET_LIFE};
+pub use session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter, SessionGrant};
 pub use session_handle::SessionHandle;
 pub use tls::{ALPN, ClientTls, TlsError, end_point};
 pub use traffic::{TRAFFIC_PERIOD_S, TRANSACTION_BOUNDS_US, Traffic, TrafficByDatabase};

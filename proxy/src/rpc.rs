@@ -3,12 +3,13 @@
 use crate::config::{CATALOG_WAIT, GATE_WAIT, XACT_STATUS_BARRIER_DEADLINE};
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
-use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
+use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter, SessionGrant};
 use crate::sql::{Catalog, writes_nothing};
 use quorate_model::{DatabaseId, Epoch, NodeId};
 use quorate_throttle::Verdict;
 use quorate_transport::{RpcError, decode, encode};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -124,6 +125,8 @@ pub enum ProxyRequest {
         database: DatabaseId,
         pids: Vec<i32>,
     },
+    /// Asks which sessions have entered here by a grant. Since 0.10.
+    GrantedSessions,
 }
 
 impl ProxyRequest {
@@ -179,6 +182,8 @@ pub enum ProxyResponse {
         backends: Vec<(SessionFacts, BackendFacts)>,
         is_complete: bool,
     },
+    /// By the sessions' ids. Since 0.10.
+    GrantedSessions(BTreeMap<u64, SessionGrant>),
 }
 
 impl ProxyResponse {

@@ -21,6 +21,10 @@ pub fn verifier(password: &str) -> String {
     postgres_protocol::password::scram_sha_256(password.as_bytes())
 }
 
+pub fn random_password() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
 type Key = [u8; 32];
 
 /// What a password is checked against. It does not give the password away.

@@ -1,5 +1,6 @@
 //! The part of the node that acts for logical servers, as sessions see it.
 
+use crate::gate::queries::RoleRecord;
 use crate::route::Target;
 use crate::sql::server::RewriteHelpers;
 use quorate_model::tenants::HAS_HELPERS;
@@ -13,6 +14,12 @@ pub fn helpers_of(map: &PartitionMap, id: DatabaseId, user: &str, is_itself: boo
         has_grantors: map.database_major(id) != Some(15),
         extensions: map.allowed_extensions(SettingOwner::Database(database)),
     })
+}
+
+/// Whether statements about roles that have these words take a login or a password away.
+pub fn revokes_login(mentioned: &[String]) -> bool {
+    let has = |word: &str| mentioned.iter().any(|found| found == word);
+    has("drop") || has("alter") && ["nologin", "password", "rename", "valid"].into_iter().any(has)
 }
 
 /// Messages for the client, as on the wire.
@@ -32,4 +39,14 @@ pub trait ServerAgent: Send + Sync + 'static {
     /// Takes the changes of roles and extensions that a session has committed to the map and to the other databases.
     /// `mentioned`: the names in its statements about roles.
     async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer;
+    /// Corrects the role of a local primary by what its server has changed since the last sync. Returns `None` if the role
+    /// no longer has this name. After an error the caller asks again.
+    async fn check_login(
+        &self,
+        _database: DatabaseId,
+        _role: &str,
+        record: RoleRecord,
+    ) -> Result<Option<RoleRecord>, String> {
+        Ok(Some(record))
+    }
 }

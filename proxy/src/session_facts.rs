@@ -25,6 +25,14 @@ pub struct SessionFacts {
     pub backend: Option<(NodeId, i32)>,
 }
 
+/// The `GRANT LOGIN` or `GRANT SUPERUSER` by which a session has logged in.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SessionGrant {
+    pub name: String,
+    /// The operator or API token that has asked for the grant.
+    pub owner: String,
+}
+
 /// The sessions of one database that have entered at one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionCounts {

@@ -108,6 +108,8 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         },
     );
     let unfinished = map.cluster_settings.iter().filter(|(name, _)| name.starts_with(ROTATION_PREFIX));
+    // The region key goes with the last region.
+    let unfinished = unfinished.filter(|(name, _)| !name.ends_with(".region") || map.regions.key.is_some());
     let mut rotation = warning("rotation", "Run it to its end, or the former secret is still accepted.")
         .evaluate(
             String::new(),

@@ -35,6 +35,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn propose(&self, command: Command) -> Result<CommandResult, MapError>;
     /// Returns when this node's map is as new as the leader's was at the call.
     async fn read_barrier(&self) -> Result<(), MapError>;
+    /// See [`quorate_partition_map::MapHandle::lagging`]. The default suits nodes that share one map.
+    async fn lagging(&self, _nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
     /// When a read barrier last succeeded, in Unix milliseconds. `None` if none has since the daemon's start.
     fn confirmed_ms(&self) -> Option<u64> {
         None

@@ -32,6 +32,8 @@ pub enum Inspection {
     History(DatabaseId),
     /// A node that does not know this request gives no answer, and the tables then count as unknown.
     UnloggedTables(ReplicaId),
+    /// Since 0.10.
+    StuckSyncs,
 }
 
 #[async_trait::async_trait]
@@ -46,6 +48,7 @@ impl Inspection {
             | Inspection::History(_)
             | Inspection::Activity
             | Inspection::Pauses
+            | Inspection::StuckSyncs
             | Inspection::Arrivals { .. } => Duration::from_secs(1),
             Inspection::Log { .. } | Inspection::UnloggedTables(_) => Duration::from_secs(3),
             Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
@@ -66,6 +69,8 @@ pub enum Inspected {
     History(NodeHistory),
     /// The list is empty if there are no such tables, and `None` if the instance has not answered.
     UnloggedTables(Option<String>),
+    /// The databases that do not follow their servers' roles, each with the reason.
+    StuckSyncs(BTreeMap<DatabaseId, String>),
 }
 
 /// One node's part of a database's last hour. Periods are counted from 1970, and those without activity are left out.

@@ -9,8 +9,8 @@ use quorate_model::backups::ArchiveRecord;
 use quorate_model::imports::{IMPORT_STATE, STALLED};
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
-    ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
+    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase,
+    ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
@@ -107,6 +107,7 @@ pub struct ClusterSurvey<'a> {
     pub disks: &'a BTreeMap<NodeId, Vec<DiskReport>>,
     pub throttles: &'a BTreeMap<NodeId, ThrottleReport>,
     pub pauses: &'a BTreeMap<NodeId, NodePauses>,
+    pub stuck_syncs: &'a BTreeMap<NodeId, BTreeMap<DatabaseId, String>>,
     pub has_majority: bool,
     pub replace_after_ms: u64,
     pub now_ms: u64,
@@ -250,6 +251,13 @@ impl ClusterSurvey<'_> {
             self.map.backups.written(database.id).and_then(|record| of_archive(database, record))
         {
             return Some(complaint(Severity::Degraded, "open", format!("{detail}; see SHOW BACKUPS")));
+        }
+        if let Some(why) =
+            database.primary_node().and_then(|node| self.stuck_syncs.get(&node)?.get(&database.id))
+        {
+            let detail =
+                format!("it does not follow its server's roles: {}", why.replace(char::is_control, " "));
+            return Some(complaint(Severity::Degraded, "roles", detail));
         }
         if let Some(lag) = self.replay_lag(database) {
             return Some(lag);

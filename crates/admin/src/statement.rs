@@ -1,5 +1,6 @@
 //! The trait that admin statements implement, and the context that they run in.
 
+use super::auth::AdminCaller;
 use super::context::AdminContext;
 use super::fleet;
 use super::permission::Permission;
@@ -74,6 +75,7 @@ impl<S: AdminStatement> DynStatement for S {
 #[non_exhaustive]
 pub struct StatementContext {
     pub context: Arc<dyn AdminContext>,
+    pub caller: AdminCaller,
     pub user: String,
     pub role: OperatorRole,
     /// The login of this node's file.
@@ -85,7 +87,14 @@ impl StatementContext {
     /// For a statement that runs as a part of this one. Its notices are dropped.
     pub fn muted(&self) -> StatementContext {
         let (context, user, file_user) = (self.context.clone(), self.user.clone(), self.file_user.clone());
-        StatementContext { context, user, role: self.role, file_user, notices: mpsc::channel(1).0 }
+        StatementContext {
+            context,
+            caller: self.caller.clone(),
+            user,
+            role: self.role,
+            file_user,
+            notices: mpsc::channel(1).0,
+        }
     }
 
     /// The map after a read barrier. Without a leader, warns and returns the local map.

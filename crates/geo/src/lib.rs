@@ -17,6 +17,8 @@ mod pairing;
 mod progress;
 mod receiver;
 mod remote_archive;
+mod revocations;
+mod rotation;
 mod sender;
 mod service;
 mod sessions;
@@ -57,6 +59,7 @@ impl Geo {
         sessions.set_other_region(forwarder.clone());
         sessions.set_server_agent(forwarder);
         tokio::spawn(stop.clone().run_until_cancelled_owned(outage::run(node.clone())));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(rotation::follow(node.clone())));
         node.runtime.spawn(stop.clone().run_until_cancelled_owned(exchange::run(node.clone())));
     }
 }

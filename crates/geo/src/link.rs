@@ -54,6 +54,8 @@ struct ConnectionPool {
 
 pub struct RegionConnection {
     address: String,
+    /// The key that this node has proved.
+    own_key: Fingerprint,
     pub stream: PeerStream,
 }
 
@@ -161,6 +163,10 @@ impl RegionLink {
         })
     }
 
+    pub fn close_idle(&self) {
+        self.pools.lock().clear();
+    }
+
     fn give_back(&self, peer: &RegionPeer, connection: RegionConnection) {
         let mut pools = self.pools.lock();
         let pool = pools.entry(peer.key).or_default();
@@ -171,10 +177,13 @@ impl RegionLink {
     }
 
     fn take_idle(&self, peer: &RegionPeer) -> Option<RegionConnection> {
+        let own_key = self.own_key()?.hash;
         let mut pools = self.pools.lock();
         let mut idle = std::iter::from_fn(|| pools.get_mut(&peer.key)?.idle.pop());
-        idle.find(|(since, idle)| since.elapsed() < IDLE_LIMIT && idle.stream.is_silent())
-            .map(|(_, idle)| idle)
+        idle.find(|(since, idle)| {
+            since.elapsed() < IDLE_LIMIT && idle.own_key == own_key && idle.stream.is_silent()
+        })
+        .map(|(_, idle)| idle)
     }
 
     /// The next call begins with the address after this one.
@@ -245,10 +254,11 @@ impl RegionLink {
             peer.addresses.iter().position(|to| Some(to) == first.as_ref()).unwrap_or_else(own_turn),
         );
         addresses.retain(|address| !failures.contains_key(address));
+        let theirs = &[peer.key, self.known().regions.next_key_of(peer).unwrap_or(peer.key)];
         let attempt = |address: String| async move {
             let connecting = async {
                 let resolved = quorate_config::address::resolve(&address, self.own_ip).await;
-                key.connect(resolved.map_err(EnrolmentError::NotConnected)?, peer.key).await
+                key.connect_to_any(resolved.map_err(EnrolmentError::NotConnected)?, theirs).await
             };
             let late = |late: tokio::time::error::Elapsed| Err(EnrolmentError::NotConnected(late.into()));
             (timeout(CONNECT_LIMIT, connecting).await.unwrap_or_else(late), address)
@@ -263,7 +273,7 @@ impl RegionLink {
             let why = match result {
                 Ok(stream) => {
                     self.pools.lock().entry(peer.key).or_default().first = Some(address.clone());
-                    return Some(RegionConnection { address, stream });
+                    return Some(RegionConnection { address, own_key: key.hash, stream });
                 }
                 Err(EnrolmentError::OtherAuthority) => {
                     "it is another cluster, or has dropped this region".to_owned()

@@ -9,7 +9,7 @@ use crate::sender::{self, Answered};
 use crate::status::{self, GeoRow};
 use crate::wire::RegionResponse::{Later, Refused, Unavailable};
 use crate::wire::{self, DatabaseCall, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RegionRequest, RegionResponse};
-use crate::{checks, exchange, sessions};
+use crate::{checks, exchange, revocations, sessions};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_config::token::JoinToken;
@@ -70,6 +70,20 @@ impl Geo {
 
     pub async fn probe(&self) -> BTreeMap<String, RegionProbe> {
         self.0.link.probe().await
+    }
+
+    /// Refuses a rotation of the region key that could not end now.
+    pub fn check_rotation(&self) -> BoxFuture<'_, Result<(), SqlError>> {
+        Box::pin(self.0.link.check_rotation())
+    }
+
+    pub fn rotate_key(&self) -> BoxFuture<'_, Result<(), SqlError>> {
+        Box::pin(self.0.link.rotate_key())
+    }
+
+    /// Returns a warning if the server has a follower that does not confirm its current logins.
+    pub fn await_follower(&self, server: ServerId) -> BoxFuture<'_, Option<SqlError>> {
+        Box::pin(self.0.link.await_follower(server))
     }
 
     pub async fn check_copies(
@@ -176,6 +190,15 @@ impl RegionService {
                     runtime.spawn(async move { exchange::answer(&node, &region, seen, &known).await });
                 plain(answer.await.map_err(|error| Unavailable(error.to_string()))?)
             }
+            RegionRequest::Keys { current, next } => match caller {
+                RegionCaller::Key(key) if *key == current => {
+                    plain(self.link.accept_keys(current, next).await)
+                }
+                _ => Err(Refused("the call has come with another key".to_owned())),
+            },
+            RegionRequest::AwaitLogins { key, roles, verifier } => {
+                plain(self.link.await_logins(&region, &key, roles, verifier).await)
+            }
             RegionRequest::Copies => plain(RegionResponse::Copies(status::copies_for(node, &region).await)),
             RegionRequest::Check { news, sizes, ends } => {
                 if !self.link.catches_up().await {
@@ -272,7 +295,7 @@ async fn about_database(
             sessions::answered(tenancy.carry_out(sessions::target(database, user)?, order).await)
         }
         DatabaseCall::Spread { user, mentioned } => {
-            sessions::answered(tenancy.spread(sessions::target(database, user)?, mentioned).await)
+            sessions::answered(revocations::spread(node, sessions::target(database, user)?, mentioned).await)
         }
     }
 }
@@ -318,7 +341,12 @@ impl RegionHandler for RegionService {
     }
 
     async fn serve(&self, caller: Fingerprint, stream: PeerStream) {
-        self.serve_calls(RegionCaller::Key(caller), stream).await;
+        let mut watch = self.link.map.watch();
+        let retired = async { while self.is_paired(&caller) && watch.changed().await.is_ok() {} };
+        tokio::select! {
+            () = self.serve_calls(RegionCaller::Key(caller), stream) => {}
+            () = retired => {}
+        }
     }
 }
 

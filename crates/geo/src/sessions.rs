@@ -14,7 +14,9 @@ use quorate_model::sleep::WakeCause;
 use quorate_model::{Database, NodeId, PartitionMap, ServerId, SqlError};
 use quorate_proxy::codec::gate_message::{GateHandshake, understands};
 use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
-use quorate_proxy::{OtherRegion, ProxyRequest, ProxyResponse, ServerAgent, ServerAnswer};
+use quorate_proxy::{
+    OtherRegion, ProxyRequest, ProxyResponse, RoleRecord, ServerAgent, ServerAnswer, revokes_login,
+};
 use quorate_transport::{PeerStream, StreamKind, decode, encode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,17 +129,31 @@ impl ServerAgent for SessionForwarder {
         }
     }
 
+    async fn check_login(
+        &self,
+        database: quorate_model::DatabaseId,
+        role: &str,
+        record: RoleRecord,
+    ) -> Result<Option<RoleRecord>, String> {
+        self.0.parts.tenancy.check_login(database, role, record).await
+    }
+
     async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer {
         let Some(remote) = self.remote(by.database) else {
-            return self.0.parts.tenancy.spread(by, mentioned).await;
+            return crate::revocations::spread(&self.0, by, mentioned).await;
         };
+        let revokes = revokes_login(&mentioned);
         let answer = self
             .statement(&remote.region, remote.request(DatabaseCall::Spread { user: by.user, mentioned }))
             .await;
         // The change itself has been committed.
         let later = SqlError::warning("the change has not reached the server's other databases yet")
             .hint("It follows by itself.");
-        if answer.error.is_some() { ServerAnswer { notices: later.bytes(), error: None } } else { answer }
+        if answer.error.is_some() && !revokes {
+            ServerAnswer { notices: later.bytes(), error: None }
+        } else {
+            answer
+        }
     }
 }
 

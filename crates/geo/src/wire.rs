@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use quorate_config::token::TokenSecret;
 use quorate_model::regions::news::{RegionNews, ServerNews};
+use quorate_model::roster::Fingerprint;
 use quorate_model::{ClusterId, Lsn, Timeline};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,18 @@ pub enum RegionRequest {
     Database {
         id: String,
         call: DatabaseCall,
+    },
+    /// The caller uses `current`, and its earlier keys are to be refused. With `next`, it is about to change to that key.
+    /// The answer names the nodes that have not confirmed this. Since 0.10, like the next.
+    Keys {
+        current: Fingerprint,
+        next: Option<Fingerprint>,
+    },
+    /// Waits until the follower has this version of a server's roles, and the admin login's verifier with this hash.
+    AwaitLogins {
+        key: String,
+        roles: u64,
+        verifier: Fingerprint,
     },
 }
 

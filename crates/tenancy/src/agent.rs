@@ -5,11 +5,12 @@ use crate::creation::Creation;
 use crate::errors::Outcome;
 use crate::forwarding::parse_order;
 use crate::requests::{PATIENCE, TenancyRequest};
+use crate::spread::spread;
 use crate::statements::StatementRun;
 use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{DatabaseId, ServerId, SqlError};
 use quorate_proxy::route::Target;
-use quorate_proxy::{ServerAgent, ServerAnswer};
+use quorate_proxy::{RoleRecord, ServerAgent, ServerAnswer};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -83,6 +84,15 @@ impl ServerAgent for TenancyAgent {
     async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer {
         self.run(|tenancy| async move { spread(&tenancy, by, mentioned).await }).await.into()
     }
+
+    async fn check_login(
+        &self,
+        database: DatabaseId,
+        role: &str,
+        record: RoleRecord,
+    ) -> Result<Option<RoleRecord>, String> {
+        crate::roles::check_login(&self.tenancy, database, role, record).await
+    }
 }
 
 async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(), SqlError> {
@@ -101,38 +111,4 @@ async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(),
         let _ = tenancy.ask(own, &TenancyRequest::Follow, Instant::now() + PATIENCE).await;
     }
     Ok(())
-}
-
-async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Outcome {
-    if tenancy.map().servers.get(&by.server).is_none_or(|server| server.admin != by.user) {
-        mentioned.clear();
-    }
-    let later = |whom: &str, why: SqlError| {
-        SqlError::warning(format!("the change has not reached {whom} yet"))
-            .detail(why.message)
-            .hint("It follows by itself.")
-    };
-    let mut outcome = match tenancy
-        .ask(by.database, &TenancyRequest::Publish { mentioned }, Instant::now() + PATIENCE)
-        .await
-    {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            return Outcome { warnings: vec![later("the server's other databases", error)], error: None };
-        }
-    };
-    // So that the next login here knows the role's server and password.
-    let _ = tenancy.current_map().await;
-    // Those that sleep follow before their next login.
-    let is_meant = |other: &quorate_model::Database| other.id != by.database && !other.is_asleep();
-    for (name, answer) in tenancy.ask_others(by.server, is_meant, &TenancyRequest::Follow, PATIENCE).await {
-        match answer {
-            Ok(other) => outcome
-                .warnings
-                .extend(other.warnings.into_iter().map(|error| error.detail(format!("In database {name}.")))),
-            Err(error) if error.code == SqlError::UNKNOWN_DATABASE => {}
-            Err(error) => outcome.warnings.push(later(&format!("database \"{name}\""), error)),
-        }
-    }
-    outcome
 }

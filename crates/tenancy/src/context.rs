@@ -36,7 +36,7 @@ pub struct SyncState {
     /// Of the last sync that succeeded.
     pub seen: Option<(Signature, Instant)>,
     pub inside_at: Option<Instant>,
-    /// A drop that a sync took back before its session asked.
+    /// A change that a sync took back before its session asked.
     pub refusal: Option<(SqlError, Instant)>,
 }
 

@@ -15,6 +15,7 @@ mod context;
 mod creation;
 mod errors;
 mod forwarding;
+mod grants;
 mod helper_functions;
 mod import_relay;
 mod listing;
@@ -25,6 +26,7 @@ mod reconciler;
 mod requests;
 mod roles;
 mod service;
+mod spread;
 mod statements;
 mod sync;
 
@@ -44,6 +46,7 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_p
     parts.peers.register(Service::Tenancy, Arc::new(service::TenancyService(tenancy.clone())));
     let runtime = tokio::runtime::Handle::current();
     let agent = Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(grants::run(tenancy.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(passwords::run(tenancy.clone())));
     tokio::spawn(stop.clone().run_until_cancelled_owned(reconciler::run(tenancy)));
     agent

@@ -7,7 +7,8 @@ use crate::context::Tenancy;
 use futures::StreamExt;
 use quorate_model::access::Verifier;
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
-use quorate_model::{AccessCommand, Command, DatabaseId, Facts};
+use quorate_model::{AccessCommand, Command, Database, DatabaseId, Facts, SqlError};
+use quorate_proxy::{Gate, scram};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,4 +96,29 @@ pub async fn follow(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId> {
     handle.propose(Command::Access(command)).await.ok()?;
     // The next round must see it.
     handle.read_barrier().await.ok().map(|_| id)
+}
+
+/// If the admin login has removed its password or made it unusable, gives its server a password that nobody knows.
+/// `mentioned` has the words of its statements.
+pub async fn follow_removal(
+    tenancy: &Tenancy,
+    gate: &Gate,
+    database: &Database,
+    mentioned: &BTreeSet<String>,
+) -> Result<(), SqlError> {
+    let map = tenancy.map();
+    let Some(server) = map.servers.get(&database.server) else { return Ok(()) };
+    let own_names = [server.admin.as_str(), "current_user", "current_role", "session_user"];
+    let is_meant = mentioned.contains("password") && own_names.iter().any(|name| mentioned.contains(*name));
+    if !is_meant || map.is_password_due(database.id) {
+        return Ok(());
+    }
+    let found = gate.password_of(&server.admin).await;
+    if found.map_err(|error| SqlError::unavailable(error.to_string()))?.is_none() {
+        let verifier = Verifier(scram::verifier(&scram::random_password()));
+        tenancy
+            .propose(Command::Access(AccessCommand::SetPassword { server: server.name.clone(), verifier }))
+            .await?;
+    }
+    Ok(())
 }

@@ -4,7 +4,8 @@ use crate::context::{Signature, Tenancy};
 use crate::requests::is_in_service;
 use crate::sync::{SyncReason, sync};
 use quorate_model::tenants::IS_NEW;
-use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, ServerId};
+use quorate_model::{Database, DatabaseId, DatabaseTable, GateReport, PartitionMap, ServerId};
+use quorate_proxy::Gate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Right after a failover, the processors are the sessions'.
 const AFTER_ELECTION: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(30);
+/// An open database whose syncs have failed for this long is reported.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// The pause between the syncs of a database that is reported.
+const STUCK_PAUSE: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 4;
 
 #[derive(Default)]
@@ -26,6 +31,7 @@ struct Schedule {
     is_running: bool,
     is_due: bool,
     failures: u32,
+    failing_since: Option<Instant>,
 }
 
 /// Runs until it is dropped.
@@ -81,7 +87,11 @@ pub async fn run(tenancy: Arc<Tenancy>) {
                     Ok(Err(error)) => Some((error.message, true)),
                     Err(_) => Some(("no answer in time".to_owned(), true)),
                 };
+                let failure = trouble.clone().filter(|(_, has_failed)| *has_failed).map(|(why, _)| why);
                 schedule.end(id, trouble);
+                if let Some(gate) = tenancy.parts.gates.find(id) {
+                    schedule.report(&gate, failure);
+                }
             }
             changed = watch.changed() => if changed.is_err() { return },
             () = tokio::time::sleep_until(next.into_iter().fold(Instant::now() + TICK, Instant::min)) => {}
@@ -90,6 +100,19 @@ pub async fn run(tenancy: Arc<Tenancy>) {
 }
 
 impl Schedule {
+    /// Records at the gate that the syncs keep failing. A sync that finds a locked role records that itself.
+    fn report(&mut self, gate: &Gate, failure: Option<String>) {
+        let failure = failure.filter(|_| matches!(gate.report(), GateReport::Open(_)));
+        self.failing_since = failure.as_ref().map(|_| self.failing_since.unwrap_or_else(Instant::now));
+        let mut trouble = gate.sync_trouble.lock();
+        if self.failing_since.is_some_and(|since| since.elapsed() >= STUCK_AFTER) {
+            *trouble = failure;
+        }
+        if trouble.is_some() {
+            self.not_before = Some(Instant::now() + STUCK_PAUSE);
+        }
+    }
+
     /// `trouble` says whether the sync as a whole has failed.
     fn end(&mut self, database: DatabaseId, trouble: Option<(String, bool)>) {
         /// Fewer are usual while a primary moves.
@@ -109,8 +132,11 @@ impl Schedule {
 }
 
 fn is_outdated(tenancy: &Tenancy, map: &PartitionMap, database: &Database) -> bool {
+    let is_stuck =
+        tenancy.parts.gates.find(database.id).is_some_and(|gate| gate.sync_trouble.lock().is_some());
+    let is_behind = is_stuck || map.is_password_due(database.id);
     let is_current = |(signature, at): &(Signature, Instant)| {
-        *signature == Signature::of(map, database) && at.elapsed() < LOOK_EVERY
+        !is_behind && *signature == Signature::of(map, database) && at.elapsed() < LOOK_EVERY
     };
     // Whoever holds the lock is looking.
     tenancy.sync_state(database.id).try_lock().is_ok_and(|state| !state.seen.as_ref().is_some_and(is_current))

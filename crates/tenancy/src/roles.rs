@@ -6,19 +6,19 @@
 
 mod changes;
 mod held;
+mod login;
 mod steps;
 
 pub use held::{ROLE_LENDER, foreign_role, with_dependents};
+pub use login::check_login;
 
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver};
 use crate::requests::TenancyRequest;
 use changes::Baseline;
 use held::{HeldRole, HeldRoles};
-use quorate_model::backups::RESTORED_FROM;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::roles::{PASSWORD, RoleChange};
-use quorate_model::tenants::IS_NEW;
 use quorate_model::{Command, Database, Event, EventKind, SqlError, TenantCommand};
 use quorate_partition_map::MapError;
 use quorate_proxy::{Gate, GateConnection};
@@ -31,13 +31,20 @@ use tokio_postgres::error::SqlState;
 /// A database that takes longer to tell of its dependents keeps the role, without a login.
 const DEPENDENTS_PATIENCE: Duration = Duration::from_secs(3);
 
-/// The error of the outcome is a drop that was taken back. `mentioned`: see [`Baseline::changes`].
+/// Begins the warning for a change that the map has refused.
+pub const UNPUBLISHED: &str = "the change of roles stays in this database";
+/// After one lock has outlasted the usual wait, further ones must not add up.
+const SHORT_LOCK_WAIT: &str = "SET LOCAL lock_timeout = '5ms'";
+
+/// The error of the outcome is a change that was taken back. `mentioned`: see [`Baseline::changes`]. The roles that a
+/// tenant's transaction keeps from following are added to `locked`.
 pub async fn follow(
     tenancy: &Tenancy,
     (gate, session): (&Gate, &GateConnection),
     database: &Database,
     admin: &str,
     mentioned: &BTreeSet<String>,
+    locked: &mut BTreeSet<String>,
 ) -> Result<Outcome, SqlError> {
     let (client, server, mut outcome) = (&session.client, database.server, Outcome::default());
     // What the tenant commits meanwhile stays unseen, and so is left to the next sync.
@@ -50,9 +57,7 @@ pub async fn follow(
         return Err(SqlError::unavailable("the primary has moved"));
     }
 
-    // A restore may end between a change and its sync. That change is old, and must not become the server's again.
-    let is_just_restored = tenancy.map().has_flag(database.id, &IS_NEW)
-        && tenancy.map().database_fact(database.id, RESTORED_FROM).is_some();
+    let is_just_restored = changes::is_just_restored(&tenancy.map(), database.id);
     let changes_in =
         |held: &HeldRoles| if is_just_restored { Vec::new() } else { baseline.changes(held, mentioned) };
     let dropped = changes_in(&held).into_iter().filter(|change| change.fields.is_none());
@@ -63,7 +68,9 @@ pub async fn follow(
             tenancy.ask_others(server, |other| other.id != database.id, &question, DEPENDENTS_PATIENCE).await
         {
             for SqlError { message: role, .. } in answer.unwrap_or_default().warnings {
-                outcome.warnings.extend(run(client, held.steps_to(&baseline.restoring(&role, &held))).await?);
+                outcome
+                    .warnings
+                    .extend(run(client, held.steps_to(&baseline.restoring(&role, &held)), locked).await?);
                 held = HeldRoles::read(client, admin).await?;
                 outcome.error = Some(kept_role(&role, &other));
             }
@@ -72,6 +79,12 @@ pub async fn follow(
 
     let roles_now = || tenancy.map().tenants.roles.get(&server).cloned().unwrap_or_default();
     let mut changes = changes_in(&held);
+    if !changes.is_empty() {
+        tenancy.current_map().await?;
+    }
+    if let Some(role) = baseline.withhold_overruled(&mut changes, &roles_now()).first() {
+        outcome.error.get_or_insert(overruled_password(role));
+    }
     outcome.warnings.extend(changes::withhold_excess(&mut changes, &roles_now()).into_iter().map(|role| {
         SqlError::warning(format!(
             "the settings or the password of role \"{role}\" are too long for its server"
@@ -96,9 +109,7 @@ pub async fn follow(
                 crate::audit::record_roles(tenancy, database, &changes);
             }
             Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
-                outcome.warnings.push(SqlError::warning(format!(
-                    "the change of roles stays in this database: {refusal}"
-                )));
+                outcome.warnings.push(SqlError::warning(format!("{UNPUBLISHED}: {refusal}")));
                 unpublished = changes;
             }
             other => {
@@ -116,12 +127,17 @@ pub async fn follow(
     let wanted: Vec<WantedRole> = baseline.wanted(&held, &roles, &unpublished);
     let steps = held.steps_to(&wanted);
     if !steps.is_empty() {
-        outcome.warnings.extend(run(client, steps).await?);
+        if gate.sync_trouble.lock().is_some() {
+            client.batch_execute(SHORT_LOCK_WAIT).await.map_err(from_driver)?;
+        }
+        outcome.warnings.extend(run(client, steps, locked).await?);
         held = HeldRoles::read(client, admin).await?;
     }
     let told = baseline.orphans();
     baseline.remember(&held, &wanted, roles.version, &unpublished, mentioned);
-    for role in baseline.orphans().into_iter().filter(|role| mentioned.contains(role) || !told.contains(role))
+    for role in (&baseline.orphans() - &*locked)
+        .into_iter()
+        .filter(|role| mentioned.contains(role) || !told.contains(role))
     {
         let warning = orphaned_role(&role);
         if is_just_restored {
@@ -191,6 +207,12 @@ async fn tell_operators(tenancy: &Tenancy, database: &Database, warning: &SqlErr
     let _ = tenancy.propose(Command::Record(event)).await;
 }
 
+fn overruled_password(role: &str) -> SqlError {
+    SqlError::retry(format!("the password of role \"{role}\" was changed in another database meanwhile"))
+        .detail("That password stays, and so does all else that the transaction did.")
+        .hint("Set the password again.")
+}
+
 fn kept_role(role: &str, database: &str) -> SqlError {
     SqlError::has_dependents(format!("role \"{role}\" cannot be dropped because some objects depend on it"))
         .detail(format!(
@@ -199,35 +221,63 @@ fn kept_role(role: &str, database: &str) -> SqlError {
         .hint("Run REASSIGN OWNED and DROP OWNED there first, after GRANT of the role to yourself.")
 }
 
-/// Returns a warning for each step that PostgreSQL refuses. The others must not wait for it.
-async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<SqlError>, SqlError> {
-    let attempt =
-        async |sql: &str| match client.batch_execute(&format!("SAVEPOINT step; {sql}; RELEASE step")).await {
-            Ok(()) => Ok(None),
-            // The tenant's transaction is changing the role.
-            Err(error)
-                if [Some(&SqlState::LOCK_NOT_AVAILABLE), Some(&SqlState::INTERNAL_ERROR)]
-                    .contains(&error.code()) =>
-            {
-                Err(SqlError::unavailable("a transaction there is changing roles"))
-            }
-            Err(error) => {
-                client.batch_execute("ROLLBACK TO step; RELEASE step").await.map_err(from_driver)?;
-                Ok(Some(from_driver(error).message))
-            }
-        };
+#[derive(PartialEq)]
+enum StepResult {
+    Done,
+    /// A tenant's transaction is changing the role.
+    Locked,
+    Refused(String),
+}
+
+async fn attempt(client: &Client, sql: &str) -> Result<StepResult, SqlError> {
+    let Err(error) = client.batch_execute(&format!("SAVEPOINT step; {sql}; RELEASE step")).await else {
+        return Ok(StepResult::Done);
+    };
+    client.batch_execute("ROLLBACK TO step; RELEASE step").await.map_err(from_driver)?;
+    // PostgreSQL reports a concurrent update of a catalog as an internal error.
+    let conflicts = [
+        SqlState::LOCK_NOT_AVAILABLE,
+        SqlState::INTERNAL_ERROR,
+        SqlState::T_R_SERIALIZATION_FAILURE,
+        SqlState::T_R_DEADLOCK_DETECTED,
+    ];
+    if error.code().is_some_and(|code| conflicts.contains(code)) {
+        client.batch_execute(SHORT_LOCK_WAIT).await.map_err(from_driver)?;
+        return Ok(StepResult::Locked);
+    }
+    Ok(StepResult::Refused(from_driver(error).message))
+}
+
+/// Returns a warning for each step that PostgreSQL refuses. The other steps wait neither for it nor for a locked role.
+async fn run(
+    client: &Client,
+    steps: Vec<RoleStep>,
+    locked: &mut BTreeSet<String>,
+) -> Result<Vec<SqlError>, SqlError> {
+    let mut warnings = Vec::new();
     // Names that belong to another role, or to none.
-    let (mut warnings, mut unbound) = (Vec::new(), BTreeSet::new());
+    let mut unbound = BTreeSet::new();
     for RoleStep { kind, role, group, sql, instead } in steps {
         if group.iter().chain([&role]).any(|name| unbound.contains(name)) {
             continue;
         }
-        let Some(why) = attempt(&sql).await? else { continue };
+        // A further change of a locked role could hide the tenant's commit from the next sync. Memberships are other rows.
+        let is_skipped = group.is_none() && locked.contains(&role);
+        let result = if is_skipped { StepResult::Locked } else { attempt(client, &sql).await? };
+        if result == StepResult::Done {
+            continue;
+        }
         unbound.extend(matches!(kind, StepKind::Rename | StepKind::Create).then(|| role.clone()));
-        let is_replaced = match instead {
-            Some(instead) => attempt(&instead).await?.is_none(),
-            None => false,
+        let StepResult::Refused(why) = result else {
+            locked.insert(role);
+            continue;
         };
+        let replacement = match instead {
+            Some(instead) => Some(attempt(client, &instead).await?),
+            None => None,
+        };
+        locked.extend((replacement == Some(StepResult::Locked)).then(|| role.clone()));
+        let is_replaced = replacement == Some(StepResult::Done);
         // A role that cannot be dropped is an orphan, which has a warning of its own.
         if kind != StepKind::Drop && !(is_replaced && kind == StepKind::Grant) {
             warnings.push(SqlError::warning(format!("role \"{role}\" is not as at the server: {why}")));

@@ -80,12 +80,19 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     // Otherwise roles first: what the owner does inside the database must not keep a role from being locked out.
     let mentioned =
         if let SyncReason::Session(names) = reason { names.into_iter().collect() } else { BTreeSet::new() };
-    let mut outcome = roles::follow(tenancy, (&gate, &session), database, admin, &mentioned).await?;
+    let mut locked = BTreeSet::new();
+    let mut outcome =
+        roles::follow(tenancy, (&gate, &session), database, admin, &mentioned, &mut locked).await?;
     if let Some(refusal) = outcome.error.take() {
         state.refusal = Some((refusal, Instant::now()));
     }
     let mut facts = Facts::from([IS_NEW.entry(false)]);
     let is_new = map.has_flag(id, &IS_NEW);
+    passwords::follow_removal(tenancy, &gate, database, &mentioned).await?;
+    let is_password_due = map.is_password_due(id);
+    let was_read = !is_new && !is_password_due && map.has_flag(id, &HAS_KNOWN_PASSWORD);
+    let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
+    locked.extend((is_password_due && !has_password).then(|| admin.to_owned()));
     let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.is_equipped_like(&signature));
     if is_session || is_new || !is_equipped || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
@@ -116,8 +123,6 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         return Err(SqlError::unavailable("the primary has moved"));
     }
     let has_read_inside = facts.contains_key(NEEDS);
-    let was_read = !is_new && map.has_flag(id, &HAS_KNOWN_PASSWORD);
-    let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
     if has_password || is_new {
         facts.extend([HAS_KNOWN_PASSWORD.entry(true)]);
     }
@@ -129,12 +134,24 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         state.inside_at = Some(Instant::now());
     }
     state.seen = Some((signature, Instant::now()));
-    if !has_password {
+    if !has_password && !is_password_due {
         return Err(SqlError::unavailable("the admin login's password cannot be read or set"));
     }
+    *gate.sync_trouble.lock() = locked.first().map(|role| format!("a transaction holds role {role:?}"));
+    outcome.warnings.extend(locked.first().map(|role| locked_role(role, &database.name)));
     let refusal = state.refusal.take_if(|_| is_session);
     outcome.error = refusal.filter(|(_, at)| at.elapsed() < REFUSAL_LIFE).map(|(refusal, _)| refusal);
     Ok(outcome)
+}
+
+fn locked_role(role: &str, database: &str) -> SqlError {
+    let message = format!(
+        "a change has not reached database \"{database}\" yet, where a transaction holds role \"{role}\""
+    );
+    SqlError::warning(message).hint(
+        "New passwords and revoked logins count there already. The rest follows when that transaction ends; \
+         see pg_prepared_xacts and pg_stat_activity there.",
+    )
 }
 
 /// Gives the tenant's database its name in the map. Only idle pooled backends and the gate's own are in it.

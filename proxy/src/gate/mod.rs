@@ -158,6 +158,8 @@ pub struct Gate {
     /// The tenant's backends. The governor removes those that have ended.
     backends: Mutex<std::collections::BTreeSet<u32>>,
     pub backend_added: Notify,
+    /// Why the database does not follow its server's roles, while its sync is stuck.
+    pub sync_trouble: Mutex<Option<String>>,
     moved_pids: Mutex<moved_pids::MovedPids>,
     backend_starts: quorate_throttle::RateBudget,
     census: tokio::sync::Mutex<census::Census>,
@@ -207,6 +209,7 @@ impl Gate {
                 ended: (StreamEnd::Lost, "the gate was closed".to_owned()),
             }),
             changes: watch::Sender::new(0),
+            sync_trouble: Mutex::default(),
             queries: GateQueries::default(),
             calls: Semaphore::new(crate::config::MAX_GATE_CALLS),
             postmaster: ProbeCache::default(),

@@ -265,6 +265,30 @@ impl GateQueries {
         .await
     }
 
+    /// See [`super::Gate::read_text`].
+    pub(super) async fn text(
+        &self,
+        generation: u64,
+        socket: &Path,
+        sql: &str,
+        parameter: &str,
+    ) -> Result<Option<String>, GateQueryError> {
+        self.ask(generation, socket, async |client| {
+            match client.query_typed(sql, &[(&parameter, Type::TEXT)]).await {
+                Ok(rows) => rows.first().map_or(Ok(None), |row| row.try_get(0)),
+                Err(error)
+                    if error
+                        .code()
+                        .is_some_and(|code| matches!(code.code(), "42P01" | "22007" | "22008")) =>
+                {
+                    Ok(None)
+                }
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    }
+
     /// Whether the instance is not shutting down. A postmaster refuses connections before it signals its backends, so only a
     /// new connection tells. Those who ask at the same time share one.
     pub async fn takes_connections(&self, socket: &Path) -> bool {

@@ -3,7 +3,7 @@
 use crate::codec::gate_message::GATE_MESSAGE_TAG;
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::codec::reply::{amended, command_complete, field, fields, ready_for_query};
-use crate::server_agent::ServerAnswer;
+use crate::server_agent::{ServerAnswer, revokes_login};
 use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, RewriteNotice, ServerRewrite};
 use quorate_model::SqlError;
 use std::collections::BTreeSet;
@@ -46,6 +46,8 @@ pub struct ServerReplies {
     /// Roles, extensions or the database may have changed.
     is_unspread: bool,
     mentioned: BTreeSet<String>,
+    /// The names in the last prepared transaction that revokes a login.
+    prepared: Vec<String>,
 }
 
 impl ServerReplies {
@@ -75,7 +77,12 @@ impl ServerReplies {
             }
             b'E' => self.on_error(body),
             b'C' if self.has_failed => ServerReply::Unsound,
-            b'C' => self.on_complete(message, after_reports(behind).starts_with(&ready_for_query(b'I'))),
+            b'C' if body == b"PREPARE TRANSACTION\0" => self.on_prepare(message),
+            b'C' => {
+                let ends_with = |status| after_reports(behind).starts_with(&ready_for_query(status));
+                let is_chained = body == b"COMMIT\0" && ends_with(b'T');
+                self.on_complete(message, ends_with(b'I') || is_chained)
+            }
             b'Z' if body == b"I" && self.is_unspread => self.spread(),
             b'Z' => {
                 (self.announced, self.has_failed) = (None, false);
@@ -88,9 +95,26 @@ impl ServerReplies {
         }
     }
 
+    /// Returns the names that were mentioned, if the session's statements may have changed its server.
+    pub fn take_unspread(&mut self) -> Option<Vec<String>> {
+        std::mem::take(&mut self.is_unspread)
+            .then(|| std::mem::take(&mut self.mentioned).into_iter().collect())
+    }
+
     fn spread(&mut self) -> ServerReply {
-        self.is_unspread = false;
-        ServerReply::Wait(ServerTask::Spread(std::mem::take(&mut self.mentioned).into_iter().collect()))
+        ServerReply::Wait(ServerTask::Spread(self.take_unspread().unwrap_or_default()))
+    }
+
+    /// Another session's `COMMIT PREPARED` cannot know that roles change with it.
+    fn on_prepare(&mut self, message: &[u8]) -> ServerReply {
+        let mentioned = Vec::from_iter(self.mentioned.iter().cloned());
+        if !self.is_unspread || !revokes_login(&mentioned) {
+            return ServerReply::Same;
+        }
+        self.prepared = mentioned;
+        let warning = SqlError::warning("a prepared transaction may revoke a login late")
+            .detail("If another session commits it, the server's other databases follow within 30 s.");
+        ServerReply::Other([&warning.bytes(), message].concat())
     }
 
     /// `is_last`: its transaction has ended.
@@ -102,6 +126,10 @@ impl ServerReplies {
         if self.answer.is_none() {
             if let Some(order) = order {
                 return ServerReply::Wait(ServerTask::Order(order));
+            }
+            if tag == "COMMIT PREPARED" && !self.prepared.is_empty() {
+                self.is_unspread = true;
+                self.mentioned.extend(std::mem::take(&mut self.prepared));
             }
             self.is_unspread |= tag.ends_with(" ROLE")
                 || tag.ends_with(" EXTENSION")
@@ -115,8 +143,9 @@ impl ServerReplies {
         }
         let is_replaced = self.announced.take().is_some();
         match self.answer.take() {
-            // Only a drop is taken back. An error for COMMIT would say that all was.
-            Some(ServerAnswer { notices, error: Some(error) }) if order.is_some() || tag == "DROP ROLE" => {
+            Some(ServerAnswer { notices, error: Some(error) })
+                if order.is_some() || fails_with(&tag, &error) =>
+            {
                 self.has_failed = true;
                 ServerReply::Other([notices, error].concat())
             }
@@ -148,6 +177,12 @@ impl ServerReplies {
     }
 }
 
+/// Whether the error of a committed change replaces this tag. An error for COMMIT would say that all was rolled back.
+fn fails_with(tag: &str, error: &[u8]) -> bool {
+    let is_of_drop = field(&error[HEADER_BYTES..], b'C') == Some(SqlError::HAS_DEPENDENTS.as_bytes());
+    tag == "DROP ROLE" || tag == "ALTER ROLE" && !is_of_drop
+}
+
 pub fn notice_of(notice: RewriteNotice) -> SqlError {
     match notice {
         RewriteNotice::CommitsStaySynchronous => SqlError::notice("synchronous_commit stays on")
@@ -169,7 +204,7 @@ fn after_reports(mut bytes: &[u8]) -> &[u8] {
     bytes
 }
 
-fn as_notices(ServerAnswer { notices, error }: ServerAnswer) -> Vec<u8> {
+pub(crate) fn as_notices(ServerAnswer { notices, error }: ServerAnswer) -> Vec<u8> {
     let warning = error.map(|error| {
         let mut warning = amended(&error[HEADER_BYTES..], &[(b'S', b"WARNING"), (b'V', b"WARNING")]);
         warning[0] = b'N';
@@ -222,5 +257,14 @@ mod tests {
         let ServerReply::Other(told) = state.on_server_message(&commit, &idle) else { panic!() };
         assert!(told[0] == b'N' && told.ends_with(&commit));
         assert_eq!(state.on_server_message(&idle, &[]), ServerReply::Same);
+    }
+
+    #[test]
+    fn a_revocation_that_is_not_confirmed_fails() {
+        let mut state = ServerReplies::new(7);
+        let error = SqlError::unknown_completion("not confirmed").bytes();
+        state.answer = Some(ServerAnswer { notices: Vec::new(), error: Some(error.clone()) });
+        let reply = state.on_server_message(&command_complete("ALTER ROLE"), &ready_for_query(b'I'));
+        assert_eq!(reply, ServerReply::Other(error));
     }
 }

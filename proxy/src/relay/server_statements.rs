@@ -75,6 +75,11 @@ impl Relay {
         state.on_server_message(message, behind)
     }
 
+    /// See [`ServerReplies::take_unspread`].
+    pub fn take_unspread(&mut self) -> Option<Vec<String>> {
+        self.server_statements.as_mut()?.take_unspread()
+    }
+
     /// The reply that has waited was free to leave, and goes before any news of a lost backend.
     pub fn go_on_with(&mut self, answer: ServerAnswer) {
         if let Some(state) = &mut self.server_statements {

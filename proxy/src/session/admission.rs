@@ -72,9 +72,21 @@ impl ProxyContext {
             }
             ProxyRequest::ListDetached(filter) => return Box::pin(self.list_detached(filter)).await,
             ProxyRequest::KillSessions(filter) => return ProxyResponse::Killed(self.sessions.kill(filter)),
+            ProxyRequest::GrantedSessions => return ProxyResponse::GrantedSessions(self.tickets.sessions()),
             _ => {}
         }
-        answer(&self.gates, question).await
+        let (ProxyRequest::Role { database, role, .. } | ProxyRequest::Login { database, role, .. }) =
+            &question
+        else {
+            return answer(&self.gates, question).await;
+        };
+        match (answer(&self.gates, question.clone()).await, self.server_agent.get()) {
+            (ProxyResponse::Role(Some(record)), Some(agent)) => {
+                let checked = agent.check_login(*database, role, record).await;
+                checked.map_or_else(ProxyResponse::NotOpen, ProxyResponse::Role)
+            }
+            (reply, _) => reply,
+        }
     }
 
     async fn list_detached(&self, filter: &SessionFilter) -> ProxyResponse {

@@ -3,7 +3,7 @@
 
 use super::context::ProxyContext;
 use super::primary_watcher::PrimaryWatcher;
-use super::tickets::{LoginGrant, SUPERUSER, SuperuserTicket};
+use super::tickets::{LoginGrant, SUPERUSER};
 use crate::certificate::needs_password;
 use crate::codec::startup::Startup;
 use crate::config::{LOOKUPS_AT_ONCE, MAX_WAITING_LOGINS};
@@ -14,9 +14,10 @@ use crate::relay::Relay;
 use crate::route::{RouteError, TEMPLATE_DATABASE, Target, route, server_of_host};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::scram::ScramVerifier;
+use crate::session_facts::SessionGrant;
 use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
-use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId, SqlError};
+use quorate_model::{DatabaseId, Feature, NodeId, PartitionMap, Release, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,6 +30,9 @@ const NEW_DATABASE_WAIT: Duration = Duration::from_secs(5);
 /// The other region answers sooner if it can be reached. Otherwise the client should try its next host.
 const CLOSED_WAIT: Duration = Duration::from_secs(3);
 
+/// After a slower password exchange the role is read again, so that a client cannot keep a revoked password valid.
+const RECORD_LIFE: Duration = Duration::from_secs(1);
+
 /// A client that may come in.
 pub struct Authenticated {
     pub target: Target,
@@ -36,6 +40,13 @@ pub struct Authenticated {
     pub defaults: String,
     /// Of a superuser session: who has ordered it.
     pub operator: Option<String>,
+    pub grant: Option<SessionGrant>,
+}
+
+/// A password that the client has proved before an instance could be asked.
+struct EarlyProof {
+    server: ServerId,
+    verifier: ScramVerifier,
 }
 
 pub async fn authenticate(
@@ -47,7 +58,7 @@ pub async fn authenticate(
     if let Some(grant) = shared.tickets.find_login(&startup.user).filter(|_| !startup.replication) {
         return Box::pin(log_in_by_grant(shared, relay, visitor, startup, grant)).await;
     }
-    let mut proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
+    let early = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
     Box::pin(wait_for_database(shared, visitor, startup)).await;
     let (target, ticket) = admissible(shared, visitor, startup)?;
     let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(target.server));
@@ -59,42 +70,46 @@ pub async fn authenticate(
         rule,
     };
     if let Some(ticket) = ticket {
-        shared.door.check_password(&mut relay.client, visitor, claim(ticket.verifier.clone())).await?;
-        if !shared.tickets.use_up(target.database, &ticket) {
-            return Err(SqlError::login_refused("this password has been used").fatal().into());
-        }
-        return Ok(Authenticated { target, defaults: String::new(), operator: Some(ticket.operator) });
+        shared.door.check_password(&mut relay.client, visitor, claim(Some(ticket.verifier))).await?;
+        let operator = Some(ticket.record.owner.clone());
+        let grant = Some(SessionGrant { name: ticket.name, owner: ticket.record.owner });
+        return Ok(Authenticated { target, defaults: String::new(), operator, grant });
     }
     let needs_password = check_server(shared, target.server, &target.user, visitor)?;
-    let mut may_wake = !needs_password || proved.is_some();
+    let mut proved =
+        early.as_ref().filter(|proof| proof.server == target.server).map(|proof| proof.verifier.clone());
+    let mut is_exchange_due = needs_password && early.is_none();
     let record = loop {
         let asked = Instant::now();
+        let version = credentials_version(&shared.map.borrow(), target.server);
         let looking = async {
-            tokio::select! { found = role(shared, &target, may_wake) => Ok(found?), () = relay.client_gone() => Err(LoginFailure(Vec::new())), }
+            tokio::select! {
+                found = role(shared, &target, !is_exchange_due) => Ok(found?),
+                () = relay.client_gone() => Err(LoginFailure(Vec::new())),
+            }
         };
         let found = visitor.while_placed(looking).await?;
         // The wait for a primary is not the client's time.
         visitor.deadline += asked.elapsed();
-        if let RoleLookup::Found(record) = found {
+        let read_at = Instant::now();
+        proved = match found {
+            RoleLookup::Found(record) if !is_exchange_due => break record,
+            RoleLookup::Found(ref record) => usable_verifier(shared, &target, record.as_ref()),
+            RoleLookup::Asleep => verifier_of_sleeper(&shared.map.borrow(), &target),
+        };
+        shared.door.check_password(&mut relay.client, visitor, claim(proved.clone())).await?;
+        is_exchange_due = false;
+        let is_fresh = read_at.elapsed() < RECORD_LIFE
+            && version == credentials_version(&shared.map.borrow(), target.server);
+        if is_fresh && let RoleLookup::Found(record) = found {
             break record;
         }
-        let verifier = verifier_in_map(&shared.map.borrow(), target.server, &target.user);
-        shared.door.check_password(&mut relay.client, visitor, claim(verifier)).await?;
-        (proved, may_wake) = (Some(target.server), true);
     };
-    let is_proved = proved == Some(target.server) && record.as_ref().is_some_and(|record| !record.expired);
-    if needs_password && proved.is_some() && !is_proved {
-        return Err(SqlError::wrong_password(format!(
-            "password authentication failed for user \"{}\"",
-            target.user
-        ))
-        .fatal()
-        .into());
-    }
+    // This node's map may lag, so the primary's answer decides.
+    let is_proved = proved.is_some() && proved == usable_verifier(shared, &target, record.as_ref());
     if needs_password && !is_proved {
-        let stored = |record: &RoleRecord| due_verifier(shared, &target).or_else(|| record.password.clone());
-        let usable = record.as_ref().filter(|r| !r.expired).and_then(|r| ScramVerifier::parse(&stored(r)?));
-        shared.door.check_password(&mut relay.client, visitor, claim(usable)).await?;
+        let message = format!("password authentication failed for user \"{}\"", target.user);
+        return Err(SqlError::wrong_password(message).fatal().into());
     }
     let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
     let record = record.ok_or_else(missing)?;
@@ -103,7 +118,7 @@ pub async fn authenticate(
         return Err(error.hint("It opens at the cutover. Until then, use its source.").into());
     }
     check_role(shared, &record, &target)?;
-    Ok(Authenticated { target, defaults: record.settings, operator: None })
+    Ok(Authenticated { target, defaults: record.settings, operator: None, grant: None })
 }
 
 /// An operator comes in as a server's admin login, without its password.
@@ -112,8 +127,9 @@ async fn log_in_by_grant(
     relay: &mut Relay,
     visitor: &mut Visitor,
     startup: &Startup,
-    LoginGrant { server, verifier, .. }: LoginGrant,
+    LoginGrant { name, record: granted, verifier }: LoginGrant,
 ) -> Result<Authenticated, LoginFailure> {
+    let server = granted.server;
     let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(server));
     visitor.check_tls(rule)?;
     let claim = Claim { server: Some(server), role: &startup.user, verifier, rule };
@@ -134,16 +150,17 @@ async fn log_in_by_grant(
         return Err(missing().into());
     };
     check_role(shared, &record, &target)?;
-    Ok(Authenticated { target, defaults: record.settings, operator: None })
+    let grant = Some(SessionGrant { name, owner: granted.owner });
+    Ok(Authenticated { target, defaults: record.settings, operator: None, grant })
 }
 
-/// Has a server's database `postgres` made for a client that proves the password in the map. Returns that server.
+/// Has a server's database `postgres` made for a client that proves the password in the map.
 async fn make_server_database(
     shared: &ProxyContext,
     relay: &mut Relay,
     visitor: &mut Visitor,
     startup: &Startup,
-) -> Result<Option<ServerId>, LoginFailure> {
+) -> Result<Option<EarlyProof>, LoginFailure> {
     let map = shared.map.borrow().clone();
     let is_asked = [SERVER_DATABASE, TEMPLATE_DATABASE].iter().any(|name| startup.database.contains(name))
         && !startup.replication;
@@ -157,9 +174,11 @@ async fn make_server_database(
     let Some(record) = map.servers.get(&server) else { return Ok(None) };
     let rule = map.tls_rule(shared.door.rules.tls_rule, Some(server));
     visitor.check_tls(rule)?;
+    let mut proof = None;
     if check_server(shared, server, &user, visitor)? {
         let mock = || ScramVerifier::mock(record.verifier.as_bytes(), &user);
         let verifier = verifier_in_map(&map, server, &user).unwrap_or_else(mock);
+        proof = Some(EarlyProof { server, verifier: verifier.clone() });
         let claim = Claim { server: Some(server), role: &user, verifier, rule };
         shared.door.check_password(&mut relay.client, visitor, claim).await?;
     }
@@ -172,7 +191,7 @@ async fn make_server_database(
     };
     visitor.while_placed(making).await?;
     visitor.deadline += asked.elapsed();
-    Ok(Some(server))
+    Ok(proof)
 }
 
 /// For a login that no instance can check.
@@ -180,6 +199,30 @@ fn verifier_in_map(map: &PartitionMap, server: ServerId, user: &str) -> Option<S
     let record = map.servers.get(&server)?;
     let role = || Some(map.tenants.roles.get(&server)?.named(user)?.1.get(PASSWORD));
     ScramVerifier::parse(if record.admin == user { &record.verifier } else { role()? })
+}
+
+/// The admin login of a database from release 0.6 may have kept a password of its own.
+fn verifier_of_sleeper(map: &PartitionMap, target: &Target) -> Option<ScramVerifier> {
+    let is_admin = map.servers.get(&target.server)?.admin == target.user;
+    match map.access.passwords.get(&target.database) {
+        Some(own) if is_admin && !own.is_due => ScramVerifier::parse(&own.verifier.0),
+        _ => verifier_in_map(map, target.server, &target.user),
+    }
+}
+
+/// A value that changes with any of the server's roles and passwords.
+fn credentials_version(map: &PartitionMap, server: ServerId) -> (Option<u64>, Option<String>) {
+    let roles = map.tenants.roles.get(&server).map(|roles| roles.version);
+    (roles, map.servers.get(&server).map(|server| server.verifier.clone()))
+}
+
+fn usable_verifier(
+    shared: &ProxyContext,
+    target: &Target,
+    record: Option<&RoleRecord>,
+) -> Option<ScramVerifier> {
+    let record = record.filter(|record| !record.expired)?;
+    ScramVerifier::parse(due_verifier(shared, target).as_ref().or(record.password.as_ref())?)
 }
 
 /// A database that was just created in the other region is known here a moment later. One that is frozen is about to
@@ -198,11 +241,13 @@ async fn wait_for_database(shared: &ProxyContext, visitor: &mut Visitor, startup
     visitor.deadline += began.elapsed();
 }
 
-/// A new password of the server's admin login counts before the database has it, which a lock there can delay.
+/// A primary's node of release 0.9 does not answer with the admin login's new password until the database has it.
 fn due_verifier(shared: &ProxyContext, target: &Target) -> Option<String> {
     let map = shared.map.borrow();
     let server = map.servers.get(&target.server).filter(|server| server.admin == target.user)?;
-    map.is_password_due(target.database).then(|| server.verifier.clone())
+    let node = map.nodes.get(&map.databases.get(&target.database)?.primary_node()?)?;
+    (map.is_password_due(target.database) && Release::of(&node.version) < Feature::AccessControl.release())
+        .then(|| server.verifier.clone())
 }
 
 pub fn not_accepting(target: &Target) -> SqlError {
@@ -234,7 +279,7 @@ fn admissible(
     shared: &ProxyContext,
     visitor: &Visitor,
     startup: &Startup,
-) -> Result<(Target, Option<SuperuserTicket>), SqlError> {
+) -> Result<(Target, Option<LoginGrant>), SqlError> {
     if startup.replication {
         return Err(physical_refusal().fatal());
     }
@@ -243,7 +288,7 @@ fn admissible(
     if startup.user == SUPERUSER
         && !startup.is_logical
         && let Ok(target) = route(&map, "", &startup.database, server)
-        && let Some(ticket) = shared.tickets.find(target.database)
+        && let Some(ticket) = shared.tickets.find_superuser(target.database)
     {
         return Ok((Target { user: SUPERUSER.to_owned(), ..target }, Some(ticket)));
     }

@@ -110,10 +110,22 @@ async fn log_in(
     mut visitor: Visitor,
     startup: Startup,
 ) -> Result<super::LoginResult, LoginFailure> {
-    let Authenticated { target, defaults, operator } =
+    let Authenticated { target, defaults, operator, grant } =
         authenticate(shared, relay, &mut visitor, &startup).await?;
     let mut facts = describe(&target, &visitor, &startup);
     drop(visitor);
+    if let Some(grant) = &grant
+        && !shared.tickets.begin_session(
+            &grant.name,
+            facts.id,
+            &relay.handle,
+            &shared.map.borrow(),
+            unix_ms(),
+        )
+    {
+        let error = SqlError::login_refused("this password has been used, has expired or was revoked");
+        return Err(error.fatal().hint("An admin can grant another login.").into());
+    }
     if let Some(operator) = &operator {
         facts.application = format!("granted to {operator}").into();
         let (session, client) = (facts.id, facts.client.map(|client| client.to_string()));

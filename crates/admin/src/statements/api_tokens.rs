@@ -51,7 +51,7 @@ pub const DROP: StatementSpec = StatementSpec {
     words: &["DROP", "API", "TOKEN"],
     permission: Permission::ADMIN,
     syntax: "DROP API TOKEN name",
-    help: "revokes an API token",
+    help: "revokes an API token on every node, and the logins granted to it",
     example: "DROP API TOKEN deploy",
     parse: |cursor| Ok(Arc::new(DropApiToken(cursor.name(NAME)?))),
 };
@@ -121,7 +121,7 @@ impl AdminStatement for DropApiToken {
             );
         }
         session.propose(Command::Access(AccessCommand::DropApiToken(self.0.clone()))).await?;
-        session.fresh_map().await;
+        super::revocation::confirm_everywhere(session).await?;
         Ok(StatementResult::Done("DROP API TOKEN"))
     }
 }

@@ -39,6 +39,7 @@ mod recover_cluster;
 mod refresh_collation;
 mod regions;
 mod remove_node;
+mod revocation;
 mod rotate;
 mod select;
 mod sessions;
@@ -47,6 +48,7 @@ mod show_audit;
 mod show_availability;
 mod show_balance;
 mod show_cluster;
+mod show_credentials;
 mod show_databases;
 mod show_events;
 mod show_help;
@@ -223,6 +225,7 @@ pub static STATEMENTS: &[StatementSpec] = &[
     recover_cluster::SPEC,
     drop_replica::SPEC,
     suspect_node::SPEC,
+    show_credentials::SPEC,
     superuser::SPEC,
     logins::GRANT,
     logins::REVOKE,
@@ -235,6 +238,7 @@ pub static STATEMENTS: &[StatementSpec] = &[
     api_tokens::DROP,
     rotate::CLUSTER_KEY,
     rotate::CA,
+    rotate::REGION_KEY,
     tokens::CREATE,
     tokens::SHOW,
     tokens::DROP,

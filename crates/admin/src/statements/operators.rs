@@ -83,6 +83,9 @@ impl AdminStatement for OperatorChange {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
         let map = session.current_map().await?;
+        if let Self::Create(_, _, password) | Self::Alter(_, _, Some(password)) = self {
+            password.warn_if_weak(session, name).await;
+        }
         if *name == session.file_user && !map.access.operators.contains_key(name) {
             let Self::Alter(_, None, Some(password)) = self else {
                 return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
@@ -104,8 +107,13 @@ impl AdminStatement for OperatorChange {
             Self::Drop(_) => ("DROP OPERATOR", AccessCommand::DropOperator(name)),
         };
         session.propose(Command::Access(command)).await?;
-        // Logins and roles are read from this node's map.
-        session.fresh_map().await;
+        match self {
+            // Logins and roles are read from this node's map.
+            Self::Create(..) | Self::Alter(_, Some(OperatorRole::Admin), None) => {
+                _ = session.fresh_map().await
+            }
+            Self::Alter(..) | Self::Drop(_) => super::revocation::confirm_everywhere(session).await?,
+        }
         Ok(StatementResult::Done(tag))
     }
 }

@@ -72,6 +72,11 @@ const COLUMNS: &[Column] = &[
         "statement",
         "The beginning of its present or last statement, without strings and comments. NULL for a viewer, since it may hold a tenant's data.",
     ),
+    text(
+        "granted_login",
+        "The grant that it has logged in by, for `REVOKE LOGIN`. NULL for a tenant's own login.",
+    ),
+    text("granted_to", "The operator or API token that owns that grant."),
 ];
 const KILL_COLUMNS: &[Column] = &[int("killed", "The sessions that were ended.")];
 
@@ -129,17 +134,22 @@ impl AdminStatement for ShowSessions {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // Sessions are not in the map, and matter most when it has no leader.
         let map = session.context.map();
-        let listing = control(session)?.list_all(&self.0.filter(&map)?).await;
+        let control = control(session)?;
+        let filter = self.0.filter(&map)?;
+        let (listing, grants) = tokio::join!(control.list_all(&filter), control.granted_sessions());
         warn_of_silent(session, &map, listing.silent).await;
         if listing.omitted > 0 {
             session
                 .warn(format!("{} more sessions are not listed; choose some with OF", listing.omitted))
                 .await;
         }
-        let rows = listing
-            .sessions
-            .into_iter()
-            .map(|(node, facts, backend)| row(&map, node, &facts, backend, session.role));
+        let rows = listing.sessions.into_iter().map(|(node, facts, backend)| {
+            let grant = grants.get(&facts.id);
+            let mut row = row(&map, node, &facts, backend, session.role);
+            row.push(grant.map(|grant| grant.name.as_str()).into());
+            row.push(grant.map(|grant| grant.owner.as_str()).into());
+            row
+        });
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows: rows.collect() })
     }
 }

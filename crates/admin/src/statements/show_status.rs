@@ -76,8 +76,12 @@ async fn with_survey<T>(
     judge: impl FnOnce(&ClusterSurvey<'_>) -> T,
 ) -> T {
     let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
-    let ((observations, reports, disks, throttles), pauses) =
-        tokio::join!(survey(context, map), inspect_all(context, Inspection::Pauses, paused));
+    let stuck = |answer| if let Inspected::StuckSyncs(stuck) = answer { Some(stuck) } else { None };
+    let ((observations, reports, disks, throttles), pauses, stuck_syncs) = tokio::join!(
+        survey(context, map),
+        inspect_all(context, Inspection::Pauses, paused),
+        inspect_all(context, Inspection::StuckSyncs, stuck)
+    );
     judge(&ClusterSurvey {
         map,
         now_ms: context.now_ms(),
@@ -87,6 +91,7 @@ async fn with_survey<T>(
         disks: &disks,
         throttles: &throttles,
         pauses: &pauses,
+        stuck_syncs: &stuck_syncs,
         has_majority,
         replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
     })

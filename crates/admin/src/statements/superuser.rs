@@ -1,10 +1,11 @@
 //! `GRANT SUPERUSER`: one session as the daemon's role, for an emergency.
 
-use super::{StatementSpec, sessions};
+use super::{StatementSpec, logins};
 use crate::permission::Permission;
 use crate::result::{Column, ResultValue, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
+use quorate_model::access::GrantRecord;
 use quorate_model::{DatabaseName, InstanceRole, SqlError, Wraparound, lookup};
 use quorate_proxy::TICKET_LIFE;
 use std::sync::Arc;
@@ -18,12 +19,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     parse: |cursor| {
         cursor.keyword("ON")?;
         let name = cursor.database()?;
-        cursor.keyword("REASON")?;
-        // It is recorded with the statement.
-        if cursor.public_text("the reason, in quotes")?.trim().is_empty() {
-            return Err(SqlError::invalid_value("the reason must not be empty"));
-        }
-        Ok(Arc::new(GrantSuperuser(name)))
+        Ok(Arc::new(GrantSuperuser { name, reason: logins::read_reason(cursor)? }))
     },
 };
 
@@ -36,7 +32,10 @@ const COLUMNS: &[Column] = &[
 ];
 
 #[derive(Debug)]
-struct GrantSuperuser(DatabaseName);
+struct GrantSuperuser {
+    name: DatabaseName,
+    reason: String,
+}
 
 impl AdminStatement for GrantSuperuser {
     fn columns(&self) -> &'static [Column] {
@@ -44,7 +43,9 @@ impl AdminStatement for GrantSuperuser {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, name) = (session.fresh_map().await, &self.0);
+        let has_majority = session.catch_up_or_warn().await;
+        let map = session.context.map();
+        let name = &self.name;
         let database = lookup::database(&map, name)?;
         let own = session
             .context
@@ -89,9 +90,17 @@ impl AdminStatement for GrantSuperuser {
                 SqlError::wrong_state(message).hint(format!("Repeat the statement at {}.", node.admin))
             );
         }
-        let password = sessions::control(session)?.issue_ticket(database.id, &session.user);
+        let expires_ms = session.context.now_ms() + TICKET_LIFE.as_millis() as u64;
+        let record = GrantRecord {
+            server: database.server,
+            superuser_of: Some(database.id),
+            reason: self.reason.clone(),
+            expires_ms,
+            ..GrantRecord::default()
+        };
+        let (_, password) = logins::grant(session, record, has_majority).await?;
         let url = format!("postgresql://quorate:{password}@{}/{name}", node.client);
-        let until = iso8601(session.context.now_ms() + TICKET_LIFE.as_millis() as u64);
+        let until = iso8601(expires_ms);
         Ok(StatementResult::Rows {
             tag: "GRANT",
             columns: COLUMNS,

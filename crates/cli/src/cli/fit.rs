@@ -23,7 +23,10 @@ const CHOSEN: [(&str, &str); 10] = [
     ("SHOW REPLICAS", "server database node role state lag_bytes reason progress replica replay_lag_ms"),
     ("SHOW EVENTS", "time event reason+total_ms+outcome+operator database"),
     ("SHOW OPERATIONS", "operation kind database state error step started"),
-    ("SHOW SESSIONS", "session server database state role state_ms statement client wait_event node"),
+    (
+        "SHOW SESSIONS",
+        "session server database state role state_ms statement client granted_to wait_event node",
+    ),
     ("SHOW THROTTLE", "tenant resource use at_most mode promised since incidents node"),
     (
         "SHOW BACKUPS",

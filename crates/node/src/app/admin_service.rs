@@ -91,6 +91,10 @@ impl AdminContext for AdminService {
         self.map.read_barrier().await.inspect(|()| self.confirmed_ms.store(self.now_ms(), Ordering::Relaxed))
     }
 
+    async fn lagging(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        self.map.lagging(nodes).await
+    }
+
     fn confirmed_ms(&self) -> Option<u64> {
         Some(self.confirmed_ms.load(Ordering::Relaxed)).filter(|at_ms| *at_ms > 0)
     }

@@ -68,6 +68,13 @@ impl Inspectable for Inspector {
             Inspection::UnloggedTables(replica) => {
                 Inspected::UnloggedTables(self.unlogged_tables(replica).await)
             }
+            Inspection::StuckSyncs => {
+                let gates = self.operator.serving.get().map(|parts| parts.gates.all()).unwrap_or_default();
+                let stuck = gates
+                    .iter()
+                    .filter_map(|gate| Some((gate.database(), gate.sync_trouble.lock().clone()?)));
+                Inspected::StuckSyncs(stuck.collect())
+            }
             Inspection::Files => Inspected::Files(self.files().await),
             Inspection::Pauses => Inspected::Pauses(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),

@@ -136,6 +136,9 @@ impl Sleeper {
         }
         let signature = map.server_signature(database);
         quorate_tenancy::follow_server(&self.peers, id).await.map_err(|why| format!("its roles: {why}"))?;
+        if let Some(why) = gate.sync_trouble.lock().as_ref() {
+            return Err(format!("its roles: {why}"));
+        }
         let end = match database.current.is_single() {
             true => Lsn(0),
             false => self.agent.quorum_end(id, database.epoch.term()).ok_or_else(moved)?,

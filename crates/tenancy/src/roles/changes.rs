@@ -2,7 +2,10 @@
 
 use super::held::{ATTRIBUTES, HeldRole, HeldRoles, SETTING, is_right};
 use super::steps::WantedRole;
+use quorate_model::backups::RESTORED_FROM;
 use quorate_model::roles::{MEMBER_OF, PASSWORD, RoleChange, RoleFields, ServerRoles};
+use quorate_model::tenants::IS_NEW;
+use quorate_model::{DatabaseId, PartitionMap};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MAX_SETTING_BYTES: usize = 4_096;
 /// Four times a SCRAM verifier.
 const MAX_PASSWORD_BYTES: usize = 512;
+
+/// A restore may end between a change and its sync. That change is old, and must not become the server's again.
+pub fn is_just_restored(map: &PartitionMap, database: DatabaseId) -> bool {
+    map.has_flag(database, &IS_NEW) && map.database_fact(database, RESTORED_FROM).is_some()
+}
 
 /// Takes out what a role can make large by itself. It could otherwise fill its server's room, and no lock-out would get
 /// through. Returns the names of those roles.
@@ -45,14 +53,14 @@ pub struct Baseline {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct KnownRole {
+pub struct KnownRole {
     /// At the server. `None`: it is older than release 0.7, and the database's own.
-    id: Option<u64>,
-    name: String,
-    fields: RoleFields,
+    pub id: Option<u64>,
+    pub name: String,
+    pub fields: RoleFields,
     /// The server has dropped it, and objects here depend on it, as after a restore. Since 0.9.
     #[serde(default)]
-    is_orphan: bool,
+    pub is_orphan: bool,
 }
 
 impl KnownRole {
@@ -169,6 +177,22 @@ impl Baseline {
             }));
         }
         changes
+    }
+
+    /// Takes out the passwords that the server has changed too, and returns the names of their roles. Whoever has held a
+    /// role's lock during that change could otherwise undo it by a commit.
+    pub fn withhold_overruled(&self, changes: &mut [RoleChange], server: &ServerRoles) -> Vec<String> {
+        let mut names = Vec::new();
+        for RoleChange { id, name, fields, .. } in changes {
+            let at_server = id.and_then(|id| server.roles.get(&id)?.fields.as_ref()?.0.get(PASSWORD));
+            let (Some(at_server), Some(RoleFields(changed))) = (at_server, fields) else { continue };
+            let is_newer =
+                self.roles.values().any(|known| known.id == *id && known.fields.get(PASSWORD) != at_server);
+            if is_newer && changed.remove(PASSWORD).is_some_and(|own| own != *at_server) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     pub fn orphans(&self) -> BTreeSet<String> {
