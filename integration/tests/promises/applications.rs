@@ -3,6 +3,7 @@
 mod databases;
 mod dropped;
 mod extensions;
+mod revoked;
 pub mod rights;
 pub mod roles;
 mod signals;
@@ -23,6 +24,7 @@ fn a_server_has_databases_roles_and_extensions_and_takes_a_drop_back() {
         let (session, other) = (app.session().await?, app.with_database("other"));
         roles::reach_every_database(cluster).await.context("roles")?;
         roles::as_scripts_write_it(cluster).await.context("scripts")?;
+        revoked::logins_end_behind_a_lock(cluster).await.context("revoked logins")?;
         roles::give_nothing_away(&app.session().await?).await?;
         rights::are_given_and_confined(cluster).await.context("rights")?;
         program(&app, "vacuumdb --all --analyze").await?;

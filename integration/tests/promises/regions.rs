@@ -3,6 +3,7 @@
 
 mod copies;
 mod interrupted;
+mod keys;
 mod pairing;
 
 use anyhow::{Context, ensure};

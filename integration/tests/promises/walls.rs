@@ -2,6 +2,7 @@
 
 mod audit;
 mod backends;
+mod credentials;
 mod nodes;
 mod operators;
 mod passwords;
@@ -28,6 +29,7 @@ fn operators_tenants_and_strangers_get_only_what_is_theirs() {
         passwords::sessions_end(cluster).await.context("ending sessions")?;
         audit::actions_are_recorded_without_secrets(cluster).await.context("audit trail and secrets")?;
         passwords::guesses(cluster).await.context("guesses")?;
+        credentials::are_listed_and_revoked(cluster).await.context("credentials")?;
         tenants::role_is_confined(&cluster.nodes()[0].app()).await.context("a tenant's role")?;
         strangers::are_turned_away_at_once(cluster).await.context("strangers")?;
         backends::end_with_a_kill(cluster).await.context("stubborn statements")?;

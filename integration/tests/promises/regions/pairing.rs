@@ -58,6 +58,8 @@ fn two_clusters_pair_by_a_token_and_follow_each_others_nodes() {
         let events = format!("{:?}", [east.rows("SHOW EVENTS").await?, west.rows("SHOW EVENTS").await?]);
         ensure!(events.contains("CREATE REGION east") && !events.contains(secret), "{events}");
 
+        super::keys::the_former_key_opens_nothing(&west_cluster, east_cluster).await.context("a new key")?;
+
         west_cluster.join_node("n4", "d4").await?;
         let port = format!(":{}", west_cluster.node("n4")?.peer);
         until(&east, "the new node is known", |rows| {
