@@ -47,6 +47,10 @@ impl OsUser {
         Ok(OsUser { name: SERVICE_USER.to_owned(), uid, gid, change: true })
     }
 
+    pub fn name_of(uid: u32) -> Option<String> {
+        name_of(uid)
+    }
+
     /// A user to change to. Never root.
     pub(super) fn named(name: &str) -> Option<OsUser> {
         let (uid, gid) = look_up(name).filter(|(uid, _)| *uid != 0)?;

@@ -4,24 +4,26 @@
 
 use super::contents::DumpContents;
 use super::findings::some_of;
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::plan::{MAINTENANCE, PlannedDatabase};
-use super::programs::{ClientPrograms, LongStep, ProgramEvent, run};
+use super::programs::{ClientPrograms, LongStep, ProgramEvent, run_connected};
 use super::target::TargetServer;
+use super::unprivileged::WorkDirectory;
 use super::{scripts, survey};
 use crate::cli::output::say;
 use quorate_model::map::MAX_NAME;
 use quorate_proxy::sql::server::identifier;
-use std::path::Path;
 
 pub const UNFINISHED: &str = "importing-";
+const DUMP: &str = "dump";
+const LIST: &str = "list";
 
 pub struct DatabaseCopier<'a> {
     pub programs: &'a ClientPrograms,
-    pub source: &'a ProgramLogin,
-    pub target: &'a ProgramLogin,
+    pub source: &'a ServerLogin,
+    pub target: &'a ServerLogin,
     pub server: &'a TargetServer<'a>,
-    pub directory: &'a Path,
+    pub directory: &'a WorkDirectory,
     pub jobs: u16,
 }
 
@@ -43,7 +45,7 @@ impl DatabaseCopier<'_> {
                 );
                 self.fill(database, name).await?;
             }
-            return self.programs.execute(self.target, &scripts::properties(database, name)).await;
+            return self.target.run_script(&scripts::properties(database, name)).await;
         }
         let existing = self.server.databases().await?;
         if existing.contains(name) {
@@ -56,18 +58,16 @@ impl DatabaseCopier<'_> {
             self.server.ask(&format!("DROP DATABASE {} PURGE", self.server.qualified(&unfinished))).await?;
         }
         self.fill(database, &unfinished).await?;
-        self.programs
-            .execute(&self.target.to(&unfinished), &scripts::properties(database, &unfinished))
-            .await?;
+        self.target.to(&unfinished).run_script(&scripts::properties(database, &unfinished)).await?;
         let rename = format!("ALTER DATABASE {} RENAME TO {};", identifier(&unfinished), identifier(name));
-        self.programs.execute(self.target, &rename).await
+        self.target.run(&rename).await
     }
 
     async fn fill(&self, database: &PlannedDatabase, name: &str) -> anyhow::Result<()> {
         let create = async {
             match name {
                 MAINTENANCE => Ok(()),
-                _ => self.programs.execute(self.target, &scripts::create_database(database, name)).await,
+                _ => self.target.run(&scripts::create_database(database, name)).await,
             }
         };
         tokio::try_join!(self.dump(database, None), create)?;
@@ -76,18 +76,21 @@ impl DatabaseCopier<'_> {
 
     /// Restores the dump into an empty database, and deletes it.
     pub async fn load(&self, database: &PlannedDatabase, name: &str) -> anyhow::Result<()> {
-        let (dump, target) = (self.directory.join("dump"), self.target.to(name));
-        self.programs.execute(&target, &scripts::lend_settings(database, true)).await?;
-        self.restore(database, &dump, &target).await?;
-        std::fs::remove_dir_all(&dump)?;
+        let target = self.target.to(name);
+        target.run_script(&scripts::lend_settings(database, true)).await?;
+        self.restore(database, &target).await?;
+        std::fs::remove_dir_all(self.directory.path(DUMP))?;
         let mut step = LongStep::begin(format!("{}: analyzing", database.name));
-        let script = scripts::lend_settings(database, false) + "SET client_min_messages = error; ANALYZE;";
-        self.programs.rows::<serde_json::Value>(&target, &script, |_| step.show(1, "")).await.map(drop)
+        let mut script = scripts::lend_settings(database, false);
+        script.push("SET client_min_messages = error".to_owned());
+        // PostgreSQL analyzes each table as its owner.
+        script.push("ANALYZE".to_owned());
+        step.during(1, "", target.run_script(&script)).await
     }
 
     pub async fn dump(&self, database: &PlannedDatabase, snapshot: Option<&str>) -> anyhow::Result<()> {
-        let dump = &self.directory.join("dump");
-        let mut command = survey::dump_command(self.programs, &self.source.to(&database.source.name));
+        let mut command = survey::dump_command(self.programs)?;
+        let dump = self.directory.path_for(&mut command, DUMP)?;
         command
             .args([
                 "--format=directory",
@@ -111,29 +114,25 @@ impl DatabaseCopier<'_> {
                 left = left.saturating_sub(1)
             }
             ProgramEvent::Second => {
-                let files = std::fs::read_dir(dump).into_iter().flatten().flatten();
+                let files = std::fs::read_dir(self.directory.path(DUMP)).into_iter().flatten().flatten();
                 let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
                 step.show(left + 1, &format!(", {} MB compressed", bytes / 1_000_000));
             }
             _ => {}
         };
-        run(command, "", report).await
+        run_connected(command, &self.source.to(&database.source.name), report).await
     }
 
-    async fn restore(
-        &self,
-        database: &PlannedDatabase,
-        dump: &Path,
-        target: &ProgramLogin,
-    ) -> anyhow::Result<()> {
-        let contents = survey::contents(self.programs, dump).await?;
+    async fn restore(&self, database: &PlannedDatabase, target: &ServerLogin) -> anyhow::Result<()> {
+        let contents = survey::contents(self.programs, self.directory, DUMP).await?;
         let omitted = contents.omissions(&database.unsupported);
         let kept = Vec::from_iter(contents.0.iter().filter(|entry| !omitted.contains_key(&entry.number)));
-        let list = dump.join("list");
-        std::fs::write(&list, String::from_iter(kept.iter().map(|entry| format!("{};\n", entry.number))))?;
-        let mut command = self.programs.command("pg_restore");
-        target.give_to(&mut command, "");
-        command.args(["--exit-on-error", "--no-tablespaces", "--verbose", "--use-list"]).args([&list, dump]);
+        self.directory
+            .write(LIST, &String::from_iter(kept.iter().map(|entry| format!("{};\n", entry.number))))?;
+        let mut command = self.programs.command("pg_restore")?;
+        let list = self.directory.path_for(&mut command, LIST)?;
+        let dump = self.directory.path_for(&mut command, DUMP)?;
+        command.args(["--exit-on-error", "--no-tablespaces", "--verbose", "--use-list"]).args([list, dump]);
         // It cannot be dropped after an interruption.
         let is_whole = database.name == MAINTENANCE;
         command.arg(if is_whole {
@@ -155,6 +154,6 @@ impl DatabaseCopier<'_> {
             }
             _ => step.show(left + 1, &doing),
         };
-        run(command, "", report).await
+        run_connected(command, target, report).await
     }
 }

@@ -10,7 +10,7 @@ WITH made AS (
         WHEN prosupport <> 0 THEN 'has a support function'
         ELSE (SELECT 'sets ' || min(name) FROM pg_settings, unnest(proconfig) pair
             WHERE lower(name) = lower(split_part(pair, '=', 1)) AND context <> 'user'
-                AND name <> ALL (string_to_array(:'offered_settings', ','))) END AS why
+                AND name <> ALL (string_to_array('{offered_settings}', ','))) END AS why
     FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE p.oid >= 16384
     UNION ALL SELECT tableoid, oid, 'is a base type' FROM pg_type WHERE typtype = 'b' OR NOT typisdefined
     UNION ALL SELECT tableoid, oid, 'is a postfix operator' FROM pg_operator WHERE oprright = 0
@@ -44,6 +44,8 @@ SELECT jsonb_build_object(
     'uses_icu', EXISTS (SELECT FROM used_collations WHERE collprovider = 'i'),
     'unreadable', ARRAY(SELECT oid::regclass::text FROM pg_class WHERE oid IN (SELECT oid FROM own_relations)
         AND relkind IN ('r', 'p', 'S') AND NOT (has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))),
+    'untrusted_keys', ARRAY(SELECT partrelid::regclass::text FROM pg_partitioned_table
+        WHERE current_setting('server_version_num')::int < 130000 AND ('pg_class'::regclass, partrelid) IN ({untrusted_callers})),
     'filtered', ARRAY(SELECT oid::regclass::text FROM own_relations WHERE relkind = 'r' AND row_security_active(oid)),
     'unreadable_large_objects', (SELECT count(*) FROM pg_largeobject_metadata
         WHERE NOT current_setting('lo_compat_privileges')::bool AND NOT pg_has_role(lomowner, 'USAGE') AND NOT EXISTS (

@@ -1,17 +1,19 @@
 //! `quorate export`: `pg_dumpall` of a logical server, for an operator who does not know its passwords.
 
-use super::compare::PLAIN_OUTPUT;
-use super::extension_tables::{self, ExtensionDataArgs, ExtensionTableContents};
+use super::extension_tables::{self, ExtensionDataArgs};
 use super::findings::some_of;
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::plan::MAINTENANCE;
-use super::programs::{ClientPrograms, LongStep, ProgramArgs, ProgramEvent, run};
+use super::programs::{ClientPrograms, LongStep, ProgramArgs, ProgramEvent, run_connected};
 use super::reader::with_reader;
+use super::rows::open_for_reading;
+use super::session::DriverSession;
 use super::target::TargetArgs;
 use crate::cli::output::say;
 use anyhow::Context;
 use clap::Args;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
@@ -37,24 +39,36 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
     let directory = args.file.parent().filter(|path| *path != Path::new("")).unwrap_or(Path::new("."));
     let names = Vec::from_iter(own.iter().map(|row| row.text("database").to_owned()));
     let file = tempfile::NamedTempFile::new_in(directory).with_context(|| args.file.display().to_string())?;
-    let work = async |login: &ProgramLogin| {
+    let work = async |login: &ServerLogin| {
         let members = "SELECT to_jsonb(ARRAY(SELECT rolname FROM pg_roles WHERE rolname NOT IN ('postgres', 'quorate') \
     AND pg_has_role(oid, to_regrole('postgres'), 'MEMBER')))";
-        let members: Vec<String> = programs.row(login, members).await?;
+        let members: Vec<String> = login.row(members).await?;
         if !members.is_empty() {
             say(&format!(
                 "warning: where postgres is a superuser, these members of it can become one: {}",
                 some_of(&members)
             ));
         }
-        with_reader(&programs, login, async |reader| {
+        with_reader(login, async |reader| {
             let skipped = &args.extension_data.skipped;
-            // This check only saves a long dump. If a database cannot be read, the dump or the second check says so.
-            if let Ok(tables) = read_extension_tables(&programs, login, reader, &names, skipped).await {
-                check_extension_tables(&tables)?;
+            let login = login.as_reader(reader);
+            let all =
+                names.iter().map(String::as_str).filter(|name| *name != MAINTENANCE).chain([MAINTENANCE]);
+            for name in all.clone() {
+                // If a database cannot be entered, the dump or the second check says so.
+                if let Ok(session) = open_for_reading(&login.to(name)).await {
+                    check_extension_tables(session, skipped)
+                        .await
+                        .with_context(|| format!("database {name}"))?;
+                }
             }
-            dump(&programs, login, reader, &names, &file).await?;
-            check_extension_tables(&read_extension_tables(&programs, login, reader, &names, skipped).await?)
+            dump(&programs, &login, reader, &names, &file).await?;
+            for name in all {
+                let check =
+                    async { check_extension_tables(open_for_reading(&login.to(name)).await?, skipped).await };
+                check.await.with_context(|| format!("database {name}"))?;
+            }
+            Ok(())
         })
         .await
     };
@@ -66,44 +80,30 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-type TablesByDatabase = Vec<(String, Vec<ExtensionTableContents>)>;
-
-async fn read_extension_tables(
-    programs: &ClientPrograms,
-    login: &ProgramLogin,
-    reader: &str,
-    databases: &[String],
-    skipped: &[String],
-) -> anyhow::Result<TablesByDatabase> {
-    let script = format!("{PLAIN_OUTPUT}SET ROLE {reader};\n{}", extension_tables::contents_script(skipped));
-    let mut found = Vec::new();
-    for name in databases.iter().map(String::as_str).filter(|name| *name != MAINTENANCE).chain([MAINTENANCE])
-    {
-        let tables = programs.rows(&login.to(name), &script, drop).await;
-        found.push((name.to_owned(), tables.with_context(|| format!("database {name}"))?));
-    }
-    Ok(found)
+async fn check_extension_tables(session: DriverSession, skipped: &[String]) -> anyhow::Result<()> {
+    let tables = extension_tables::contents(&session, skipped).await?;
+    session.close().await;
+    extension_tables::check_dump(&tables)
 }
 
-fn check_extension_tables(found: &TablesByDatabase) -> anyhow::Result<()> {
-    found.iter().try_for_each(|(name, tables)| {
-        extension_tables::check_dump(tables).with_context(|| format!("database {name}"))
-    })
+/// Since August 2025, pg_dumpall begins with a command that turns psql's other backslash commands off.
+fn restricts_psql(dump: &std::fs::File) -> std::io::Result<bool> {
+    let mut head = [0; 512];
+    let length = dump.read_at(&mut head, 0)?;
+    Ok(String::from_utf8_lossy(&head[..length]).contains("\n\\restrict "))
 }
 
 async fn dump(
     programs: &ClientPrograms,
-    login: &ProgramLogin,
+    login: &ServerLogin,
     reader: &str,
     databases: &[String],
     file: &tempfile::NamedTempFile,
 ) -> anyhow::Result<()> {
-    let command = |part: &[&str]| {
-        let mut command = programs.command("pg_dumpall");
-        login.give_to(&mut command, "-c lo_compat_privileges=on");
-        command.args(["--role", reader, "--no-tablespaces", "--no-security-labels", "--verbose"]).args(part);
-        command
-    };
+    let mut command = programs.command("pg_dumpall")?;
+    command
+        .args(["--no-tablespaces", "--no-security-labels", "--verbose"])
+        .stdout(file.as_file().try_clone()?);
     let mut step = LongStep::begin("dumping".to_owned());
     let mut left = databases.to_vec();
     let size = |file: &std::fs::File| file.metadata().map_or(0, |facts| facts.len() / 1_000_000);
@@ -114,14 +114,18 @@ async fn dump(
         ProgramEvent::Second => step.show(left.len() + 1, &format!(", {} MB", size(file.as_file()))),
         ProgramEvent::Output(_) => {}
     };
-    let path = file.path().to_string_lossy().into_owned();
-    run(command(&["--no-sync", "--file", &path]), "", report).await?;
+    run_connected(command, login, report).await?;
     anyhow::ensure!(
         left.is_empty(),
         "pg_dumpall has left out {}; hint: each database must be open, and have ALLOW_CONNECTIONS true",
         some_of(&left)
     );
     // The dump has the role as which it was made.
-    writeln!(std::fs::File::options().append(true).open(&path)?, "DROP ROLE {reader};")?;
+    writeln!(file.as_file(), "DROP ROLE {reader};")?;
+    if !restricts_psql(file.as_file())? {
+        say(
+            "warning: this pg_dumpall is outdated, so a name in the dump could make psql run commands; update it",
+        );
+    }
     Ok(())
 }

@@ -5,6 +5,8 @@
 
 use super::findings::FindingKind::{Dropped, Note, Obstacle};
 use super::findings::{ImportFindings, some_of};
+use super::rows::{RowSum, SequenceState, StoredRelation, UNTRUSTED_CALLERS};
+use super::session::DriverSession;
 use anyhow::ensure;
 use clap::Args;
 use quorate_proxy::sql::server::literal;
@@ -14,6 +16,9 @@ use std::collections::BTreeMap;
 const TABLES: &str = include_str!("extension_tables.sql");
 const DETACH: &str = "detach what was added to an extension with ALTER EXTENSION … DROP TABLE or DROP SEQUENCE, so that \
     it is copied";
+const RUNS_CODE: &str =
+    "pg_dump would run another role's functions with this login's rights, to filter these";
+const REMOVE_CODE: &str = "drop their child tables, and the indexes and statistics that call those functions";
 const SKIP: &str = "accept the loss with --skip-extension-data EXTENSION";
 
 #[derive(Args, Clone, Default)]
@@ -26,17 +31,30 @@ pub struct ExtensionDataArgs {
 /// What the catalog says about a table or sequence of an extension.
 #[derive(Deserialize)]
 pub struct ExtensionTable {
-    name: String,
+    #[serde(flatten)]
+    relation: StoredRelation,
+    is_partitioned: bool,
     extension: String,
+    version: String,
     /// The extension has marked it as configuration, so pg_dump copies its rows.
     is_dumped: bool,
+    /// The `WHERE` clause that selects those rows. It is empty for all.
+    filter: String,
     is_readable: bool,
     /// The table is known to have become a member after `CREATE EXTENSION`.
     was_added: bool,
+    is_from_script: bool,
+    /// The array of the transactions in which the extension's scripts ran.
+    script_transactions: String,
+    /// The table that a sequence belongs to, or that table's partitions.
+    numbered_tables: Vec<String>,
+    is_of_superuser: bool,
+    /// Planning a query of the table could run another role's function.
+    has_untrusted_code: bool,
 }
 
 /// A summary of the rows. For a configuration table, it covers only those that pg_dump copies.
-#[derive(Clone, Deserialize)]
+#[derive(Clone)]
 pub struct ExtensionTableContents {
     name: String,
     /// The version of the extension.
@@ -45,21 +63,72 @@ pub struct ExtensionTableContents {
     /// The table's owner, and the transaction that made it a member, are those of the extension's scripts.
     is_from_script: bool,
     rows: u64,
-    sum: String,
+    sum: u64,
     has_only_script_rows: bool,
 }
 
-/// A query that prints each [`ExtensionTable`].
-pub fn catalog_query() -> String {
-    format!("SELECT to_jsonb(tables) - 'contents' FROM ({TABLES}) tables ORDER BY name;")
+impl ExtensionTable {
+    /// pg_dump reads a table that has a filter by a query, and any other by `COPY`.
+    fn is_unsafe_to_dump(&self) -> bool {
+        self.has_untrusted_code && !self.filter.is_empty()
+    }
+
+    async fn has_only_script_rows(&self, session: &DriverSession, rows: u64) -> anyhow::Result<bool> {
+        if self.relation.is_sequence {
+            // A sequence has no history. It may have numbered the rows of its table, which is examined itself.
+            let (last_value, is_called): SequenceState = session.row(&self.relation.sequence_query()).await?;
+            let mut numbered = 0;
+            for table in self.numbered_tables.iter().filter(|_| is_called) {
+                numbered += RowSum::of_copy(session, &format!("COPY {table} TO STDOUT")).await?.rows;
+            }
+            return Ok(!is_called || numbered > 0 && u64::try_from(last_value) == Ok(numbered));
+        }
+        // Only a query can read xmin, and an ordinary owner could add an index just before it is planned.
+        if rows == 0 || !self.is_of_superuser || self.has_untrusted_code {
+            return Ok(rows == 0);
+        }
+        let transactions = literal(&self.script_transactions);
+        let all = format!("to_jsonb(bool_and(xmin::text = ANY ({transactions}::text[])) IS NOT FALSE)");
+        session.row(&self.relation.planned_query(&all, &self.filter)).await
+    }
 }
 
-/// A script that prints the [`ExtensionTableContents`] of all extensions but the `skipped` ones.
-pub fn contents_script(skipped: &[String]) -> String {
-    let names = Vec::from_iter(skipped.iter().map(|name| literal(name))).join(", ");
-    format!(
-        "SELECT contents FROM ({TABLES}) tables WHERE extension <> ALL (ARRAY[{names}]::name[]) ORDER BY name \\gexec\n"
-    )
+pub async fn list(session: &DriverSession) -> anyhow::Result<Vec<ExtensionTable>> {
+    let query = format!(
+        "WITH untrusted_callers AS MATERIALIZED ({UNTRUSTED_CALLERS}) SELECT to_jsonb(tables) FROM ({TABLES}) tables ORDER BY label"
+    );
+    session.rows(&query).await
+}
+
+/// Reads the tables of all extensions but the `skipped` ones.
+pub async fn contents(
+    session: &DriverSession,
+    skipped: &[String],
+) -> anyhow::Result<Vec<ExtensionTableContents>> {
+    let mut all = Vec::new();
+    for table in list(session).await? {
+        ensure!(!table.is_unsafe_to_dump(), "{RUNS_CODE}: {}; hint: {REMOVE_CODE}", table.relation.label);
+        if skipped.contains(&table.extension) {
+            continue;
+        }
+        let RowSum { rows, sum } = match table.is_partitioned {
+            true => RowSum::default(),
+            false => table.relation.sum(session, &table.filter).await?,
+        };
+        let has_only_script_rows = !table.is_dumped && table.has_only_script_rows(session, rows).await?;
+        let ExtensionTable { relation, version, is_dumped, is_from_script, .. } = table;
+        let name = relation.label;
+        all.push(ExtensionTableContents {
+            name,
+            version,
+            is_dumped,
+            is_from_script,
+            rows,
+            sum,
+            has_only_script_rows,
+        });
+    }
+    Ok(all)
 }
 
 /// Adds what is known before anything is copied.
@@ -71,7 +140,9 @@ pub fn add_findings(
 ) {
     let mut groups = BTreeMap::<_, Vec<String>>::new();
     for table in tables {
-        let finding = if skipped.contains(&table.extension) {
+        let finding = if table.is_unsafe_to_dump() {
+            (Obstacle, RUNS_CODE, REMOVE_CODE.to_owned())
+        } else if skipped.contains(&table.extension) {
             (Dropped, "these may be missing or lack rows, and are not compared", DETACH.to_owned())
         } else if table.was_added {
             (Obstacle, "these were added to it, and would not be copied", format!("{DETACH}, or {SKIP}"))
@@ -84,7 +155,7 @@ pub fn add_findings(
         } else {
             continue;
         };
-        groups.entry((&table.extension, finding)).or_default().push(table.name.clone());
+        groups.entry((&table.extension, finding)).or_default().push(table.relation.label.clone());
     }
     for ((extension, (kind, text, remedy)), names) in groups {
         findings.add(
@@ -149,32 +220,32 @@ pub fn check_dump(tables: &[ExtensionTableContents]) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn installed(version: &str, rows: u64, sum: &str) -> ExtensionTableContents {
+    fn installed(version: &str, rows: u64, sum: u64) -> ExtensionTableContents {
         ExtensionTableContents {
             name: "public.units".to_owned(),
             version: version.to_owned(),
             is_dumped: false,
             is_from_script: true,
             rows,
-            sum: sum.to_owned(),
+            sum,
             has_only_script_rows: true,
         }
     }
 
     #[test]
     fn only_what_a_script_has_written_may_differ() {
-        let untouched = installed("1", 3, "7");
+        let untouched = installed("1", 3, 7);
         let written = ExtensionTableContents { has_only_script_rows: false, ..untouched.clone() };
         let configuration = ExtensionTableContents { is_dumped: true, ..untouched.clone() };
         for (source, copy, expected) in [
             (&untouched, None, Some("missing")),
-            (&untouched, Some(installed("1", 3, "8")), None),
-            (&untouched, Some(installed("2", 4, "8")), None),
-            (&untouched, Some(installed("2", 0, "0")), Some("0 rows, not 3")),
-            (&untouched, Some(installed("1", 4, "8")), Some("4 rows, not 3")),
-            (&written, Some(installed("1", 3, "7")), None),
-            (&written, Some(installed("2", 3, "8")), Some("other values")),
-            (&configuration, Some(installed("2", 2, "8")), Some("2 rows, not 3")),
+            (&untouched, Some(installed("1", 3, 8)), None),
+            (&untouched, Some(installed("2", 4, 8)), None),
+            (&untouched, Some(installed("2", 0, 0)), Some("0 rows, not 3")),
+            (&untouched, Some(installed("1", 4, 8)), Some("4 rows, not 3")),
+            (&written, Some(installed("1", 3, 7)), None),
+            (&written, Some(installed("2", 3, 8)), Some("other values")),
+            (&configuration, Some(installed("2", 2, 8)), Some("2 rows, not 3")),
         ] {
             assert_eq!(difference(source, copy.as_ref()).as_deref(), expected);
         }

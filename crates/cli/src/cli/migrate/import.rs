@@ -3,20 +3,20 @@
 use super::copy::{DatabaseCopier, UNFINISHED};
 use super::findings::FindingKind::Obstacle;
 use super::findings::some_of;
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::online::{self, Ending, ImportSource, OnlineImport};
 use super::options::{ImportArgs, read_passwords};
 use super::plan::{ImportPlan, MAINTENANCE, PlannedDatabase, plan};
 use super::programs::{ClientPrograms, until_signal};
 use super::reader::{with_named_reader, with_reader};
 use super::target::{TargetFacts, TargetServer};
+use super::unprivileged::WorkDirectory;
 use super::{compare, scripts, survey};
 use crate::cli::exit;
 use crate::cli::output::{age, say};
 use anyhow::{Context, anyhow};
 use quorate_admin::language::quote;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Instant;
 
 pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
@@ -24,19 +24,12 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
     let (mut source, server, choices) = (login_of(&args.source)?, args.target.server(), &args.choices);
     let mut facts = server.facts(None).await?;
     facts.databases.retain(|name| !name.starts_with(UNFINISHED));
-    let any_programs = args.work.programs.find(0..=u32::MAX)?;
     let (mut control, mut moved) = (None, Vec::new());
     if !choices.offline {
         // A database cannot be closed from inside.
         source =
             source.to(if choices.name_of(MAINTENANCE) == MAINTENANCE { MAINTENANCE } else { "template1" });
-        let origin = ImportSource {
-            programs: &any_programs,
-            login: &source,
-            server: &server,
-            facts: &facts,
-            upgraded: None,
-        };
+        let origin = ImportSource { login: &source, server: &server, facts: &facts, upgraded: None };
         let held = control.insert(origin.take_control(args.check).await.context("the source")?);
         let state = origin.settle(held, choices, args.check).await?;
         if args.abort {
@@ -46,8 +39,7 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
         moved = state.moved;
     }
     let directory = args.work.directory()?;
-    let (mut plan, programs) =
-        until_signal(examine(&args, (&any_programs, &source), (&facts, &moved), directory.path())).await?;
+    let (mut plan, programs) = until_signal(examine(&args, &source, &facts, &moved, &directory)).await?;
     if !moved.is_empty() && plan.databases.iter().all(|one| one.name == MAINTENANCE) {
         say(&format!("The cutover has happened: {} open here, and closed at the source.", some_of(&moved)));
         return Ok(());
@@ -67,15 +59,15 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
     }
 
     prepare(&server, &facts, &plan).await?;
-    let work = async |target: &ProgramLogin| {
-        let (directory, jobs) = (directory.path(), args.work.jobs);
+    let work = async |target: &ServerLogin| {
+        let directory = &directory;
+        let jobs = args.work.jobs;
         let copier =
             DatabaseCopier { programs: &programs, source: &source, target, server: &server, directory, jobs };
         until_signal(copy_all(&copier, &plan, choices.offline)).await?;
-        let Some(control) = &mut control else {
+        let Some(control) = &control else {
             let (rows, differences) =
-                with_reader(&programs, target, async |reader| compare_all(&copier, &plan, reader).await)
-                    .await?;
+                with_reader(target, async |reader| compare_all(&copier, &plan, reader).await).await?;
             anyhow::ensure!(
                 differences.is_empty(),
                 "the copy differs from the source: {}; hint: one side was written to, or the database was there before. Stop \
@@ -84,13 +76,7 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
             );
             return Ok((rows, None));
         };
-        let origin = ImportSource {
-            programs: &programs,
-            login: &source,
-            server: &server,
-            facts: &facts,
-            upgraded: None,
-        };
+        let origin = ImportSource { login: &source, server: &server, facts: &facts, upgraded: None };
         let (reader, ending) =
             (origin.reader_name(), if args.cutover { Ending::Cutover } else { Ending::Follow });
         let databases = Vec::from_iter(plan.databases.iter().filter(|one| one.name != MAINTENANCE));
@@ -102,7 +88,7 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
             major: None,
             work: &args.work,
         };
-        with_named_reader(&programs, target, &reader, online.run(control, &databases, ending)).await
+        with_named_reader(target, &reader, online.run(control, &databases, ending)).await
     };
     let (rows, pause) = server.as_admin("quorate import", work).await.map_err(with_hint_to_repeat)?;
     let (time, name) = (age(began.elapsed().as_secs()), &facts.name);
@@ -120,8 +106,8 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn login_of(url: &str) -> anyhow::Result<ProgramLogin> {
-    ProgramLogin::of_source(url).ok_or_else(|| {
+fn login_of(url: &str) -> anyhow::Result<ServerLogin> {
+    ServerLogin::of_source(url).ok_or_else(|| {
         let hint = "write postgresql://USER@HOST:5432/postgres, and give the password in PGPASSWORD, and an sslpassword in a service file";
         exit::with(exit::USAGE, format!("the source is not a valid URL; hint: {hint}"))
     })
@@ -140,12 +126,13 @@ fn counted(count: usize, noun: &str) -> String {
 
 async fn examine(
     args: &ImportArgs,
-    (any_programs, login): (&ClientPrograms, &ProgramLogin),
-    (facts, moved): (&TargetFacts, &[String]),
-    directory: &Path,
+    login: &ServerLogin,
+    facts: &TargetFacts,
+    moved: &[String],
+    directory: &WorkDirectory,
 ) -> anyhow::Result<(ImportPlan, ClientPrograms)> {
     let mut passwords = args.passwords.as_deref().map(read_passwords).transpose()?.unwrap_or_default();
-    let mut source = survey::server(any_programs, login).await.context("the source")?;
+    let mut source = survey::server(login).await.context("the source")?;
     source.databases.iter_mut().for_each(|one| one.has_moved = moved.contains(&one.name));
     // A dump suits the version of its pg_dump and later ones, and pg_dump reads no later server.
     let (from, to) = (source.major, facts.number("major"));
@@ -157,8 +144,8 @@ async fn examine(
     survey::databases(&programs, login, (&mut source, &args.choices), directory)
         .await
         .context("the source")?;
-    if let (false, Some(password)) = (source.shows_passwords, &login.password) {
-        passwords.entry(source.user.clone()).or_insert(password.clone());
+    if let (false, Some(password)) = (source.shows_passwords, login.password()) {
+        passwords.entry(source.user.clone()).or_insert(password.to_owned());
     }
     let mut plan = plan(source, facts, &args.choices, &passwords);
     let fills_own = |one: &PlannedDatabase| one.name == MAINTENANCE && one.source.schema.has_objects();
@@ -168,7 +155,7 @@ async fn examine(
         plan.findings.add(Obstacle, "database postgres", text, remedy);
     }
     if !args.choices.offline {
-        online::find_obstacles(&programs, login, &mut plan, false).await.context("the source")?;
+        online::find_obstacles(login, &mut plan, false).await.context("the source")?;
     }
     Ok((plan, programs))
 }
@@ -200,16 +187,16 @@ async fn prepare(server: &TargetServer<'_>, facts: &TargetFacts, plan: &ImportPl
 
 /// An online import copies only the roles, and the settings of `postgres`, in this way.
 async fn copy_all(copier: &DatabaseCopier<'_>, plan: &ImportPlan, is_offline: bool) -> anyhow::Result<()> {
-    let DatabaseCopier { programs, target, .. } = *copier;
+    let target = copier.target;
     say("creating the roles");
-    let existing: BTreeSet<String> = programs.row(target, "SELECT jsonb_agg(rolname) FROM pg_roles").await?;
+    let existing: BTreeSet<String> = target.row("SELECT jsonb_agg(rolname) FROM pg_roles").await?;
     let kept = Vec::from_iter(
         plan.roles.iter().map(|role| role.name.clone()).filter(|name| existing.contains(name)),
     );
     if !kept.is_empty() {
         say(&format!("these exist, and stay as they are: {}", some_of(&kept)));
     }
-    programs.execute(target, &scripts::roles(plan, &existing, quorate_proxy::scram::verifier)).await?;
+    target.run_script(&scripts::roles(plan, &existing, quorate_proxy::scram::verifier)).await?;
     for database in plan.databases.iter().filter(|one| is_offline || one.name == MAINTENANCE) {
         copier.copy(database).await.with_context(|| format!("database {}", database.name))?;
     }
@@ -222,12 +209,12 @@ async fn compare_all(
     plan: &ImportPlan,
     reader: &str,
 ) -> anyhow::Result<(u64, Vec<String>)> {
-    let DatabaseCopier { programs, source, target, .. } = *copier;
+    let target = copier.target.as_reader(reader);
     let (mut rows, mut differences) = (0, Vec::new());
     for database in
         plan.databases.iter().filter(|one| one.name != MAINTENANCE || one.source.schema.has_objects())
     {
-        let comparison = compare::compare(programs, (source, target), database, reader).await?;
+        let comparison = compare::compare(copier.source, &target, database).await?;
         rows += comparison.rows;
         if !comparison.differences.is_empty() {
             differences.push(format!("in {}, {}", database.name, some_of(&comparison.differences)));

@@ -1,6 +1,7 @@
-//! `quorate import`, `export` and `upgrade-database`: databases move in, out and to another major, by PostgreSQL's own client programs.
+//! `quorate import`, `export` and `upgrade-database`: databases move in, out and to another major, by dump and restore.
 
 mod compare;
+mod connection;
 mod contents;
 mod copy;
 mod export;
@@ -13,10 +14,12 @@ mod options;
 mod plan;
 mod programs;
 mod reader;
+mod rows;
 mod scripts;
 mod session;
 mod survey;
 mod target;
+mod unprivileged;
 mod upgrade;
 
 pub use export::{ExportArgs, export};

@@ -3,6 +3,7 @@
 use super::extension_tables::ExtensionDataArgs;
 use super::programs::ProgramArgs;
 use super::target::TargetArgs;
+use super::unprivileged::WorkDirectory;
 use anyhow::{Context, bail};
 use clap::Args;
 use std::collections::BTreeMap;
@@ -57,9 +58,9 @@ pub struct WorkArgs {
 }
 
 impl WorkArgs {
-    pub fn directory(&self) -> anyhow::Result<tempfile::TempDir> {
-        let directory = tempfile::Builder::new().prefix("quorate-import-").tempdir_in(&self.work_dir);
-        directory.map_err(|error| anyhow::anyhow!("{error}; hint: name another directory with --work-dir"))
+    pub fn directory(&self) -> anyhow::Result<WorkDirectory> {
+        let directory = WorkDirectory::create_in(&self.work_dir);
+        directory.map_err(|error| anyhow::anyhow!("{error:#}; hint: name another directory with --work-dir"))
     }
 }
 

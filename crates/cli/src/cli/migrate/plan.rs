@@ -404,6 +404,8 @@ impl Planner<'_> {
             (Obstacle, &objects.unreadable, "this login cannot read {}", read),
             (Obstacle, &count(objects.unreadable_large_objects), "this login cannot read {} large objects", read),
             (Obstacle, &objects.filtered, "row security hides rows of {}", "at the source, give this login BYPASSRLS"),
+            (Obstacle, &objects.untrusted_keys, "PostgreSQL 12 would run another role's functions in the partition keys of {} with this login's rights",
+                "read those functions, and make this login their owner"),
             (Dropped, &objects.run_as_superuser, "the superuser's rights with which these run: {}",
                 "give them another owner, or grant their owner what they use"),
             (Dropped, &objects.subscriptions, "the subscriptions {}", "none: Quorate does not subscribe"),

@@ -1,7 +1,6 @@
--- The tables and sequences. `checksum` is a query for the OID, the name, the rows and a sum of their hashes.
+-- The tables and sequences. Each row has the fields of a `StoredRelation`.
 SELECT c.oid::bigint, c.oid::regclass::text AS name, relkind = 'S' AS is_sequence, relowner AS owner, relforcerowsecurity AS forces_security,
-    format('SELECT jsonb_build_array(%s, %L, count(*), coalesce(sum(hashtextextended(ROW(%s)::text COLLATE "C", 0)), 0)::text) FROM ONLY %s',
-        c.oid, nspname || '.' || relname, all_columns, c.oid::regclass) AS checksum,
+    nspname || '.' || relname AS label, getdatabaseencoding() AS encoding,
     stored_columns, EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid) AS is_referenced,
     -- Publishing a table without a replica identity would make its updates fail.
     relkind = 'r' AND relpersistence = 'p' AND CASE relreplident WHEN 'f' THEN is_comparable ELSE EXISTS (
@@ -9,8 +8,7 @@ SELECT c.oid::bigint, c.oid::regclass::text AS name, relkind = 'S' AS is_sequenc
             AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END) END AS has_key
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, LATERAL (
     -- A restore may order inherited columns otherwise.
-    SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) AS all_columns,
-        string_agg(quote_ident(attname), ', ' ORDER BY attname) FILTER (WHERE attgenerated = '') AS stored_columns,
+    SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) FILTER (WHERE attgenerated = '') AS stored_columns,
         coalesce(array_agg(attnum) FILTER (WHERE attgenerated <> ''), '{}') AS generated,
         coalesce(bool_and(attgenerated = '' AND atttypid::regtype::text !~ '^(json|jsonpath|xml|point|line|lseg|box|path|polygon|circle)\M'), false)
             AS is_comparable

@@ -1,22 +1,30 @@
 //! The statements that make a plan's roles and databases.
 
 use super::plan::{ImportPlan, MAINTENANCE, PlannedDatabase};
+use super::session::SqlScript;
 use super::survey::{SourceDefault, SourceMembership, SourceRole};
 use quorate_model::tenants::DEFAULT_CTYPE;
 use quorate_proxy::sql::server::{identifier, literal, setting_value};
 use std::collections::BTreeSet;
 
 /// One transaction for the roles that do not exist yet. `hash` makes a password's verifier.
-pub fn roles(plan: &ImportPlan, existing: &BTreeSet<String>, hash: impl Fn(&str) -> String) -> String {
+pub fn roles(plan: &ImportPlan, existing: &BTreeSet<String>, hash: impl Fn(&str) -> String) -> SqlScript {
     let new = || plan.roles.iter().filter(|role| !existing.contains(&role.name));
     let is_new = |name: &String| new().any(|role| role.name == *name);
-    let mut script = String::from("BEGIN;\n");
-    script.extend(new().map(|role| create_role(role, &hash)));
-    script.extend(
-        plan.memberships.iter().filter(|one| is_new(&one.member) || is_new(&one.group)).map(grant_role),
-    );
-    script += &defaults(plan.defaults.iter().filter(|one| one.role.as_ref().is_some_and(is_new)), None);
-    script + "COMMIT;\n"
+    let mut script = SqlScript::transaction();
+    for role in new() {
+        script.push(create_role(role, &hash));
+        if let Some(text) = &role.comment {
+            script.push(format!("COMMENT ON ROLE {} IS {}", identifier(&role.name), literal(text)));
+        }
+    }
+    for membership in plan.memberships.iter().filter(|one| is_new(&one.member) || is_new(&one.group)) {
+        script.push(grant_role(membership));
+    }
+    for default in plan.defaults.iter().filter(|one| one.role.as_ref().is_some_and(is_new)) {
+        add_default(&mut script, default, None);
+    }
+    script
 }
 
 fn create_role(role: &SourceRole, hash: impl Fn(&str) -> String) -> String {
@@ -37,8 +45,7 @@ fn create_role(role: &SourceRole, hash: impl Fn(&str) -> String) -> String {
         role.password.iter().map(|word| format!(" PASSWORD '{}'", verifier(word).replace(['\'', '\\'], ""))),
     );
     script.extend(role.valid_until.iter().map(|time| format!(" VALID UNTIL {}", literal(time))));
-    script.extend(role.comment.iter().map(|text| format!(";\nCOMMENT ON ROLE {name} IS {}", literal(text))));
-    script + ";\n"
+    script
 }
 
 fn grant_role(one: &SourceMembership) -> String {
@@ -47,27 +54,19 @@ fn grant_role(one: &SourceMembership) -> String {
         None if one.administers => " WITH ADMIN OPTION".to_owned(),
         None => String::new(),
     };
-    format!("GRANT {} TO {}{options};\n", identifier(&one.group), identifier(&one.member))
+    format!("GRANT {} TO {}{options}", identifier(&one.group), identifier(&one.member))
 }
 
 /// A setting that this version of PostgreSQL refuses is a warning.
-fn defaults<'a>(all: impl IntoIterator<Item = &'a SourceDefault>, database: Option<&str>) -> String {
-    let set = |SourceDefault { role, name, value, .. }: &SourceDefault| {
-        let parts = [role.as_deref().map(|role| ("ROLE", role)), database.map(|name| ("DATABASE", name))];
-        let owner =
-            Vec::from_iter(parts.iter().flatten().map(|(kind, name)| format!("{kind} {}", identifier(name))));
-        let setting = Vec::from_iter(name.split('.').map(identifier)).join(".");
-        let owner = owner.join(" IN ");
-        let what = literal(&format!("the setting {name} of {owner} is dropped: "));
-        format!(
-            "ALTER {owner} SET {setting} TO {};\n\\if :ERROR\n\
-             SELECT format('DO %L', format('BEGIN RAISE WARNING USING MESSAGE = %L; END', {what} || :'LAST_ERROR_MESSAGE')) \\gexec\n\
-             \\endif\n",
-            setting_value(name, value)
-        )
-    };
-    let statements = String::from_iter(all.into_iter().map(set));
-    format!("\\set ON_ERROR_STOP off\n\\set ON_ERROR_ROLLBACK on\n{statements}\\set ON_ERROR_STOP on\n")
+fn add_default(script: &mut SqlScript, default: &SourceDefault, database: Option<&str>) {
+    let SourceDefault { role, name, value, .. } = default;
+    let parts = [role.as_deref().map(|role| ("ROLE", role)), database.map(|name| ("DATABASE", name))];
+    let owner =
+        Vec::from_iter(parts.iter().flatten().map(|(kind, name)| format!("{kind} {}", identifier(name))));
+    let setting = Vec::from_iter(name.split('.').map(identifier)).join(".");
+    let owner = owner.join(" IN ");
+    let statement = format!("ALTER {owner} SET {setting} TO {}", setting_value(name, value));
+    script.push_optional(statement, format!("the setting {name} of {owner} is dropped"));
 }
 
 /// The options of `CREATE DATABASE` for its encoding and locale.
@@ -90,42 +89,43 @@ pub fn create_database(database: &PlannedDatabase, name: &str) -> String {
     let (name, owner) = (identifier(name), identifier(&database.source.owner));
     let options =
         creation_options(database).into_iter().map(|(option, value)| format!(" {option} {}", literal(value)));
-    format!("CREATE DATABASE {name} OWNER {owner} TEMPLATE template0{};\n", String::from_iter(options))
+    format!("CREATE DATABASE {name} OWNER {owner} TEMPLATE template0{}", String::from_iter(options))
 }
 
 /// What a dump does not hold. It runs in the database, after the restore, which a limit or a setting could hinder.
-pub fn properties(database: &PlannedDatabase, name: &str) -> String {
-    let (source, quoted) = (&database.source, identifier(name));
-    let mut script = defaults(&source.defaults, Some(name));
+pub fn properties(database: &PlannedDatabase, name: &str) -> SqlScript {
+    let source = &database.source;
+    let quoted = identifier(name);
+    let mut script = SqlScript::default();
+    for default in &source.defaults {
+        add_default(&mut script, default, Some(name));
+    }
     if name == MAINTENANCE {
         return script;
     }
-    script += &format!(
-        "ALTER DATABASE {quoted} CONNECTION LIMIT {} IS_TEMPLATE {};\n",
-        source.limit.max(-1),
-        source.is_template
-    );
-    script.extend(
-        source.comment.iter().map(|text| format!("COMMENT ON DATABASE {quoted} IS {};\n", literal(text))),
-    );
+    let limit = source.limit.max(-1);
+    script
+        .push(format!("ALTER DATABASE {quoted} CONNECTION LIMIT {limit} IS_TEMPLATE {}", source.is_template));
+    if let Some(text) = &source.comment {
+        script.push(format!("COMMENT ON DATABASE {quoted} IS {}", literal(text)));
+    }
     if let Some(grants) = &source.grants {
-        script += &format!("REVOKE ALL ON DATABASE {quoted} FROM PUBLIC;\n");
+        script.push(format!("REVOKE ALL ON DATABASE {quoted} FROM PUBLIC"));
         for grant in grants.iter().filter(|grant| grant.role.as_ref() != Some(&source.owner)) {
             let role = grant.role.as_deref().map_or("PUBLIC".to_owned(), identifier);
             let option = if grant.is_grantable { " WITH GRANT OPTION" } else { "" };
-            script += &format!(
-                "GRANT {} ON DATABASE {quoted} TO {role}{option};\n",
-                identifier(&grant.privilege.to_lowercase())
-            );
+            let privilege = identifier(&grant.privilege.to_lowercase());
+            script.push(format!("GRANT {privilege} ON DATABASE {quoted} TO {role}{option}"));
         }
     }
     script
 }
 
 /// PostgreSQL lets only a superuser create a function that sets a custom setting.
-pub fn lend_settings(database: &PlannedDatabase, is_given: bool) -> String {
-    let lend = |name: &String| {
-        format!("SELECT information_schema.quorate_lend_setting({}, {is_given});\n", literal(name))
-    };
-    database.source.objects.custom_settings.iter().map(lend).collect()
+pub fn lend_settings(database: &PlannedDatabase, is_given: bool) -> SqlScript {
+    let mut script = SqlScript::default();
+    for name in &database.source.objects.custom_settings {
+        script.push(format!("SELECT information_schema.quorate_lend_setting({}, {is_given})", literal(name)));
+    }
+    script
 }

@@ -1,7 +1,5 @@
 -- The roles, databases and settings of a PostgreSQL from 12 on, as far as the login may see them. Columns that some
--- versions lack are taken from the row as JSON.
-SELECT CASE WHEN has_table_privilege('pg_authid', 'SELECT') THEN 'pg_authid' ELSE 'pg_roles' END AS roles,
-    coalesce(to_regclass('pg_parameter_acl')::text, '(SELECT NULL::text AS parname WHERE false) none_yet') AS parameters \gset
+-- versions lack are taken from the row as JSON. The caller fills in the catalogs of roles and of parameters.
 WITH defaults AS (
     SELECT setdatabase, jsonb_build_object('role', rolname, 'name', split_part(pair, '=', 1),
         'value', substr(pair, strpos(pair, '=') + 1),
@@ -12,17 +10,17 @@ WITH defaults AS (
 SELECT jsonb_build_object(
     'major', current_setting('server_version_num')::int / 10000,
     'user', session_user,
-    'shows_passwords', :'roles' = 'pg_authid',
+    'shows_passwords', '{roles}' = 'pg_authid',
     'prepared_transactions', (SELECT count(*) FROM pg_prepared_xacts),
     'configuration', ARRAY(SELECT name || ' = ' || reset_val FROM pg_settings
         WHERE source = 'configuration file' AND context = 'user' AND reset_val <> boot_val AND name !~ '^lc_' ORDER BY name),
-    'granted_parameters', ARRAY(SELECT parname FROM :parameters ORDER BY 1),
+    'granted_parameters', ARRAY(SELECT parname FROM {parameters} ORDER BY 1),
     'defaults', ARRAY(SELECT setting FROM defaults WHERE setdatabase = 0 ORDER BY setrole, place),
     'roles', ARRAY(SELECT jsonb_build_object('name', rolname, 'is_superuser', rolsuper, 'replicates', rolreplication,
             'inherits', rolinherit, 'creates_roles', rolcreaterole, 'creates_databases', rolcreatedb,
             'logs_in', rolcanlogin, 'bypasses', rolbypassrls, 'limit', rolconnlimit, 'valid_until', rolvaliduntil,
             'password', nullif(rolpassword, '********'), 'comment', shobj_description(oid, 'pg_authid'))
-        FROM :roles WHERE rolname !~ '^pg_' ORDER BY rolname),
+        FROM {roles} WHERE rolname !~ '^pg_' ORDER BY rolname),
     'memberships', ARRAY(SELECT jsonb_build_object('group', pg_get_userbyid(roleid), 'member', pg_get_userbyid(member),
             'administers', bool_or(admin_option), 'inherits', bool_or((to_jsonb(m) ->> 'inherit_option')::bool),
             'sets', bool_or((to_jsonb(m) ->> 'set_option')::bool))

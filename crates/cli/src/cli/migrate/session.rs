@@ -1,92 +1,236 @@
-//! A psql that stays connected, for locks, snapshots, and a database that takes no new connections.
+//! The command's own sessions, at the source and at the target.
 
-use super::login::ProgramLogin;
-use super::programs::{ClientPrograms, ERROR_LINES, PLAIN_SESSION, Running, is_complaint, lines};
-use crate::cli::output::printable;
+use super::connection::{MAX_MESSAGE_BYTES, ServerRefusal, connect, read_startup};
+use super::login::ServerLogin;
+use crate::cli::output::say;
 use anyhow::{Context, anyhow};
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
+use futures::{SinkExt, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use std::process::Stdio;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::ChildStdin;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, copy_bidirectional_with_sizes};
+use tokio_postgres::config::SslMode;
+use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
+use tokio_util::task::AbortOnDropHandle;
 
-/// No row is printed so.
-const END: &str = "end of script";
+/// This overrides the defaults of the role and the database, and returns further statements to run. `set_config` of a
+/// computed name would end the session at a switchover.
+const PLAIN_SESSION: &str = "SET statement_timeout = 0; SET lock_timeout = 0; SET search_path = pg_catalog, pg_temp; \
+    SET standard_conforming_strings = on; SET default_transaction_read_only = off; \
+    SET idle_in_transaction_session_timeout = 0; SET client_min_messages = warning; \
+    SELECT format('SET %I = 0', name) FROM pg_settings WHERE name IN ('transaction_timeout', 'idle_session_timeout')";
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 
-/// It ends at its first error, and must not be used after a script that was given up.
-pub struct PsqlSession {
-    program: Running,
-    input: ChildStdin,
-    /// Each with whether it is output, and no message.
-    lines: LocalBoxStream<'static, (bool, Vec<u8>)>,
+/// The data of a `COPY`. A server sends one row in each item.
+pub type CopiedRows = LocalBoxStream<'static, anyhow::Result<Bytes>>;
+
+/// Dropping it closes the connection, also in the middle of a statement.
+pub struct DriverSession {
+    client: Client,
+    connection: AbortOnDropHandle<()>,
 }
 
-impl PsqlSession {
-    pub async fn open(programs: &ClientPrograms, login: &ProgramLogin) -> anyhow::Result<PsqlSession> {
-        let mut command = programs.psql(login);
-        // Ctrl-C is for the command, which may still need its sessions.
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-        let mut child = command.spawn().context("psql")?;
-        let (input, (output, messages)) =
-            child.stdin.take().zip(child.stdout.take().zip(child.stderr.take())).context("no pipes")?;
-        let (output, messages) =
-            (lines(output).map(|line| (true, line)), lines(messages).map(|line| (false, line)));
-        let lines = futures::stream::select(output, messages).boxed_local();
-        let mut session = PsqlSession { program: Running(child), input, lines };
-        session
-            .run(&format!("{PLAIN_SESSION}SET default_transaction_read_only = off;"))
-            .await
-            .map(|_| session)
+fn explain(error: tokio_postgres::Error) -> anyhow::Error {
+    let Some(refusal) = error.as_db_error() else { return anyhow!(error) };
+    let parts = [Some(refusal.message()), refusal.detail(), refusal.hint()];
+    let text = Vec::from_iter(parts.into_iter().flatten()).join(". ");
+    ServerRefusal { code: refusal.code().code().to_owned(), text }.into()
+}
+
+impl DriverSession {
+    /// The session prints the server's warnings.
+    pub fn open(login: &ServerLogin) -> LocalBoxFuture<'_, anyhow::Result<DriverSession>> {
+        Box::pin(DriverSession::log_in(login))
     }
 
-    pub async fn close(&mut self) {
-        let _ = self.program.0.kill().await;
-    }
-
-    /// Returns the lines that the script prints.
-    pub async fn run(&mut self, script: &str) -> anyhow::Result<Vec<String>> {
-        self.feed(script.as_bytes()).await
-    }
-
-    /// The script may hold the data of a `COPY`.
-    pub async fn feed(&mut self, script: impl AsyncRead + Unpin) -> anyhow::Result<Vec<String>> {
-        let (PsqlSession { input, lines, .. }, end) = (self, format!("\n\\echo {END}\n"));
-        let write = async {
-            match tokio::io::copy(&mut script.chain(end.as_bytes()), input).await {
-                // A program that stops reading says why.
-                Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-                _ => input.flush().await.or(Ok(())),
-            }
+    async fn log_in(login: &ServerLogin) -> anyhow::Result<DriverSession> {
+        let settings = login.with("client_encoding", "UTF8").settings()?;
+        let mut server = connect(&settings).await?;
+        // The driver insists on logging in, so it gets the greeting of the login that is done already.
+        let (for_driver, mut pipe) = tokio::io::duplex(MAX_MESSAGE_BYTES);
+        pipe.write_all(&server.greeting).await?;
+        let mut config = tokio_postgres::Config::new();
+        let (client, mut driver) =
+            config.user("-").ssl_mode(SslMode::Disable).connect_raw(for_driver, NoTls).await?;
+        read_startup(&mut pipe).await?;
+        let carry = async move {
+            let size = MAX_MESSAGE_BYTES;
+            let _ = copy_bidirectional_with_sizes(&mut pipe, &mut server.stream, size, size).await;
         };
-        let read = async {
-            let (mut rows, mut complaints) = (Vec::new(), Vec::new());
-            while let Some((is_output, line)) = lines.next().await {
-                match String::from_utf8_lossy(&line) {
-                    line if line.trim().is_empty() => {}
-                    line if is_output && line == END => return Ok(rows),
-                    line if is_output => rows.push(line.into_owned()),
-                    line if is_complaint(&line) && complaints.len() < ERROR_LINES => {
-                        complaints.push(printable(&line))
-                    }
-                    _ => {}
+        let drive = async move {
+            while let Some(Ok(message)) = std::future::poll_fn(|context| driver.poll_message(context)).await {
+                if let AsyncMessage::Notice(notice) = message
+                    && notice.severity() == "WARNING"
+                {
+                    say(&format!("warning: {}", notice.message()));
                 }
             }
-            Err(if complaints.is_empty() {
-                anyhow!("psql has ended")
-            } else {
-                anyhow!(complaints.join("\n"))
-            })
         };
-        tokio::try_join!(write, read).map(|((), rows)| rows)
+        let connection = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::join!(carry, drive);
+        }));
+        let session = DriverSession { client, connection };
+        // The WAL sender of an old minor release takes one statement at a time.
+        let is_replication = settings.get("replication").is_some();
+        for statements in PLAIN_SESSION.split(|letter| is_replication && letter == ';') {
+            session.run_generated(statements).await?;
+        }
+        Ok(session)
     }
 
-    /// The script prints JSON.
-    pub async fn rows<T: DeserializeOwned>(&mut self, script: &str) -> anyhow::Result<Vec<T>> {
-        Ok(self.run(script).await?.iter().map(|row| serde_json::from_str(row)).collect::<Result<_, _>>()?)
+    /// Waits until the server has ended the session, so that the next statement does not find its database in use.
+    pub async fn close(self) {
+        drop(self.client);
+        let _ = tokio::time::timeout(CLOSE_LIMIT, self.connection).await;
     }
 
-    pub async fn row<T: DeserializeOwned>(&mut self, script: &str) -> anyhow::Result<T> {
-        self.rows(script).await?.pop().context("a query has returned no row")
+    pub fn disconnect(&self) {
+        self.connection.abort();
+    }
+
+    /// Returns one column of all rows, without NULLs.
+    pub async fn column(&self, statements: &str, index: usize) -> anyhow::Result<Vec<String>> {
+        let mut values = Vec::new();
+        for message in self.client.simple_query(statements).await.map_err(explain)? {
+            if let SimpleQueryMessage::Row(row) = message {
+                values.extend(row.try_get(index)?.map(str::to_owned));
+            }
+        }
+        Ok(values)
+    }
+
+    /// The statements are one transaction, unless they say otherwise.
+    pub async fn run(&self, statements: &str) -> anyhow::Result<()> {
+        self.client.batch_execute(statements).await.map_err(explain)
+    }
+
+    /// Runs each statement that the query returns.
+    pub async fn run_generated(&self, query: &str) -> anyhow::Result<()> {
+        for statement in self.column(query, 0).await? {
+            self.run(&statement).await?;
+        }
+        Ok(())
+    }
+
+    /// The query returns JSON.
+    pub async fn rows<T: DeserializeOwned>(&self, query: &str) -> anyhow::Result<Vec<T>> {
+        Ok(self
+            .column(query, 0)
+            .await?
+            .iter()
+            .map(|row| serde_json::from_str(row))
+            .collect::<Result<_, _>>()?)
+    }
+
+    pub async fn row<T: DeserializeOwned>(&self, query: &str) -> anyhow::Result<T> {
+        self.rows(query).await?.pop().context("a query has returned no row")
+    }
+
+    pub async fn copy_out(&self, statement: &str) -> anyhow::Result<CopiedRows> {
+        Ok(self.client.copy_out(statement).await.map_err(explain)?.map_err(explain).boxed_local())
+    }
+
+    pub async fn copy_in(&self, statement: &str, mut rows: CopiedRows) -> anyhow::Result<()> {
+        let mut sink = std::pin::pin!(self.client.copy_in(statement).await.map_err(explain)?);
+        while let Some(row) = rows.try_next().await? {
+            sink.feed(row).await.map_err(explain)?;
+        }
+        sink.finish().await.map(drop).map_err(explain)
+    }
+}
+
+/// Each of these has a session of its own.
+impl ServerLogin {
+    pub async fn rows<T: DeserializeOwned>(&self, query: &str) -> anyhow::Result<Vec<T>> {
+        let session = DriverSession::open(self).await?;
+        let rows = session.rows(query).await;
+        session.close().await;
+        rows
+    }
+
+    pub async fn row<T: DeserializeOwned>(&self, query: &str) -> anyhow::Result<T> {
+        self.rows(query).await?.pop().context("a query has returned no row")
+    }
+
+    pub async fn run(&self, statements: &str) -> anyhow::Result<()> {
+        let session = DriverSession::open(self).await?;
+        let outcome = session.run(statements).await;
+        session.close().await;
+        outcome
+    }
+
+    pub async fn run_generated(&self, query: &str) -> anyhow::Result<()> {
+        let session = DriverSession::open(self).await?;
+        let outcome = session.run_generated(query).await;
+        session.close().await;
+        outcome
+    }
+
+    pub async fn run_script(&self, script: &SqlScript) -> anyhow::Result<()> {
+        let session = DriverSession::open(self).await?;
+        let outcome = script.run(&session).await;
+        session.close().await;
+        outcome
+    }
+}
+
+/// Statements that are sent one at a time.
+#[derive(Default)]
+pub struct SqlScript {
+    /// An optional statement has the warning that is printed if it is refused.
+    statements: Vec<(String, Option<String>)>,
+    is_transaction: bool,
+}
+
+impl SqlScript {
+    pub fn transaction() -> SqlScript {
+        SqlScript { statements: Vec::new(), is_transaction: true }
+    }
+
+    pub fn push(&mut self, statement: String) {
+        self.statements.push((statement, None));
+    }
+
+    pub fn push_optional(&mut self, statement: String, warning: String) {
+        self.statements.push((statement, Some(warning)));
+    }
+
+    async fn run(&self, session: &DriverSession) -> anyhow::Result<()> {
+        let control =
+            async |statement: &str| if self.is_transaction { session.run(statement).await } else { Ok(()) };
+        control("BEGIN").await?;
+        for (statement, warning) in &self.statements {
+            let Some(warning) = warning else {
+                session.run(statement).await?;
+                continue;
+            };
+            control("SAVEPOINT optional").await?;
+            if let Err(error) = session.run(statement).await {
+                let refusal = error.downcast::<ServerRefusal>()?;
+                // A failover or a shutdown says nothing about the statement.
+                if ["08", "40", "53", "57"].iter().any(|class| refusal.code.starts_with(class)) {
+                    return Err(refusal.into());
+                }
+                say(&format!("warning: {warning}: {}", refusal.text));
+                control("ROLLBACK TO optional").await?;
+            }
+            control("RELEASE optional").await?;
+        }
+        control("COMMIT").await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proxy::sql::{Catalog, Effects, analyse};
+
+    /// An upgrade causes a switchover itself, when it turns `logical` on.
+    #[test]
+    fn a_plain_session_can_move_to_another_primary() {
+        let effects = analyse(PLAIN_SESSION.as_bytes(), Some(&Catalog::default())).effects;
+        assert!(!effects.has(Effects::ANY_SETTING), "{effects:?}");
     }
 }

@@ -2,13 +2,15 @@
 
 use super::contents::{DumpContents, ObjectId};
 use super::extension_tables::{self, ExtensionTable};
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::options::ImportChoices;
-use super::programs::{ClientPrograms, ProgramEvent, run};
+use super::programs::{ClientPrograms, ProgramEvent, run, run_connected};
+use super::rows::UNTRUSTED_CALLERS;
+use super::session::DriverSession;
+use super::unprivileged::WorkDirectory;
 use anyhow::Context;
 use quorate_model::tenants::rights::OFFERED_SETTINGS;
 use serde::Deserialize;
-use std::path::Path;
 use tokio::process::Command;
 
 const SCHEMA_FILE: &str = "schema";
@@ -118,6 +120,8 @@ pub struct SourceObjects {
     pub locales: Vec<String>,
     pub uses_icu: bool,
     pub unreadable: Vec<String>,
+    /// Tables whose partition key calls another role's function. PostgreSQL 12 evaluates it whenever it opens the table.
+    pub untrusted_keys: Vec<String>,
     /// Tables of which row security hides rows from the login.
     pub filtered: Vec<String>,
     pub unreadable_large_objects: u64,
@@ -146,10 +150,18 @@ pub struct SourceExtension {
     pub name: String,
 }
 
-pub async fn server(programs: &ClientPrograms, login: &ProgramLogin) -> anyhow::Result<SourceServer> {
-    let major: u32 = programs.row(login, "SELECT current_setting('server_version_num')::int / 10000").await?;
+pub async fn server(login: &ServerLogin) -> anyhow::Result<SourceServer> {
+    let session = DriverSession::open(login).await?;
+    let major: u32 = session.row("SELECT current_setting('server_version_num')::int / 10000").await?;
     anyhow::ensure!(major >= 12, "it is PostgreSQL {major}; hint: upgrade it to 12 or later, or use pg_dump");
-    let mut server: SourceServer = programs.row(login, include_str!("server.sql")).await?;
+    let shows_passwords: bool =
+        session.row("SELECT to_jsonb(has_table_privilege('pg_authid', 'SELECT'))").await?;
+    let roles = if shows_passwords { "pg_authid" } else { "pg_roles" };
+    let parameters =
+        if major >= 15 { "pg_parameter_acl" } else { "(SELECT NULL::text AS parname WHERE false) none_yet" };
+    let query = include_str!("server.sql").replace("{roles}", roles).replace("{parameters}", parameters);
+    let mut server: SourceServer = session.row(&query).await?;
+    session.close().await;
     let is_daemons = |one: &SourceDatabase| one.name == "quorate" && one.is_template;
     server.databases.retain(|one| !NOT_THE_USERS.contains(&one.name.as_str()) && !is_daemons(one));
     Ok(server)
@@ -158,59 +170,61 @@ pub async fn server(programs: &ClientPrograms, login: &ProgramLogin) -> anyhow::
 /// Looks into each database that is to be imported.
 pub async fn databases(
     programs: &ClientPrograms,
-    login: &ProgramLogin,
+    login: &ServerLogin,
     (server, choices): (&mut SourceServer, &ImportChoices),
-    directory: &Path,
+    directory: &WorkDirectory,
 ) -> anyhow::Result<()> {
-    let query =
-        format!("\\set offered_settings {}\n{}", OFFERED_SETTINGS.join(","), include_str!("database.sql"));
+    let query = include_str!("database.sql")
+        .replace("{offered_settings}", &OFFERED_SETTINGS.join(","))
+        .replace("{untrusted_callers}", UNTRUSTED_CALLERS);
     for database in
         server.databases.iter_mut().filter(|one| one.is_open && !choices.exclude.contains(&one.name))
     {
         let (login, place) = (login.to(&database.name), format!("database {}", database.name));
-        database.objects = programs.row(&login, &query).await.with_context(|| place.clone())?;
-        database.extension_tables = programs
-            .rows(&login, &extension_tables::catalog_query(), drop)
-            .await
-            .with_context(|| place.clone())?;
-        if database.objects.unreadable.is_empty() {
+        let session = DriverSession::open(&login).await.with_context(|| place.clone())?;
+        database.objects = session.row(&query).await.with_context(|| place.clone())?;
+        database.extension_tables = extension_tables::list(&session).await.with_context(|| place.clone())?;
+        session.close().await;
+        if database.objects.unreadable.is_empty() && database.objects.untrusted_keys.is_empty() {
             database.schema = schema(programs, &login, directory).await.context(place)?;
-            refuse_outdated_dump(programs, &directory.join(SCHEMA_FILE)).await?;
+            refuse_outdated_dump(programs, directory).await?;
         }
     }
     Ok(())
 }
 
-pub fn dump_command(programs: &ClientPrograms, login: &ProgramLogin) -> Command {
-    let mut command = programs.command("pg_dump");
-    login.give_to(&mut command, "");
+pub fn dump_command(programs: &ClientPrograms) -> anyhow::Result<Command> {
+    let mut command = programs.command("pg_dump")?;
     command.args(["--no-subscriptions", "--no-security-labels", "--no-sync", "--lock-wait-timeout=120s"]);
-    command
+    Ok(command)
 }
 
 /// The definitions in a database.
 pub async fn schema(
     programs: &ClientPrograms,
-    login: &ProgramLogin,
-    directory: &Path,
+    login: &ServerLogin,
+    directory: &WorkDirectory,
 ) -> anyhow::Result<DumpContents> {
-    let (file, mut command) = (directory.join(SCHEMA_FILE), dump_command(programs, login));
+    let mut command = dump_command(programs)?;
+    let file = directory.path_for(&mut command, SCHEMA_FILE)?;
     command.args(["--schema-only", "--format=custom", "--file"]).arg(&file);
-    run(command, "", |_| {}).await?;
-    contents(programs, &file).await
+    run_connected(command, login, |_| {}).await?;
+    contents(programs, directory, SCHEMA_FILE).await
 }
 
 /// Recent minor releases, such as 15.20, keep a column's version among its options. An earlier pg_dump copies that, and the
 /// restore would fail after the copy was begun.
-async fn refuse_outdated_dump(programs: &ClientPrograms, dump: &Path) -> anyhow::Result<()> {
-    let (mut command, mut is_outdated) = (programs.command("pg_restore"), false);
+async fn refuse_outdated_dump(programs: &ClientPrograms, directory: &WorkDirectory) -> anyhow::Result<()> {
+    let mut is_outdated = false;
+    let mut command = programs.command("pg_restore")?;
+    let dump = directory.path_for(&mut command, SCHEMA_FILE)?;
     command.arg("--file=-").arg(dump);
     let read = |event: ProgramEvent<'_>| {
         if let ProgramEvent::Output(line) = event {
             is_outdated |= line.starts_with("ALTER ") && line.contains("pg_attver=");
         }
     };
-    run(command, "", read).await?;
+    run(command, read).await?;
     anyhow::ensure!(
         !is_outdated,
         "pg_dump is older than the source's minor release, and would copy its internal column option pg_attver; \
@@ -219,14 +233,20 @@ async fn refuse_outdated_dump(programs: &ClientPrograms, dump: &Path) -> anyhow:
     Ok(())
 }
 
-pub async fn contents(programs: &ClientPrograms, dump: &Path) -> anyhow::Result<DumpContents> {
-    let (mut command, mut contents) = (programs.command("pg_restore"), DumpContents::default());
+pub async fn contents(
+    programs: &ClientPrograms,
+    directory: &WorkDirectory,
+    name: &str,
+) -> anyhow::Result<DumpContents> {
+    let mut contents = DumpContents::default();
+    let mut command = programs.command("pg_restore")?;
+    let dump = directory.path_for(&mut command, name)?;
     command.args(["--list", "--verbose"]).arg(dump);
     let read = |event: ProgramEvent<'_>| {
         if let ProgramEvent::Output(line) = event {
             contents.read(line);
         }
     };
-    run(command, "", read).await?;
+    run(command, read).await?;
     Ok(contents)
 }

@@ -1,6 +1,6 @@
 //! The logical server that is imported into, or exported: what the admin port tells and grants.
 
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 
 use crate::cli::client::{AdminConnection, ClientArgs};
 use crate::cli::output::OutputRecord;
@@ -121,7 +121,7 @@ impl TargetServer<'_> {
     pub async fn as_admin<T>(
         &self,
         reason: &str,
-        work: impl AsyncFnOnce(&ProgramLogin) -> anyhow::Result<T>,
+        work: impl AsyncFnOnce(&ServerLogin) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let granted = self
             .ask(&format!("GRANT LOGIN ON SERVER {} REASON {}", self.quoted(), quote::text(reason)))
@@ -129,7 +129,7 @@ impl TargetServer<'_> {
         let granted = granted.first().context("no login was granted")?;
         let address = self.access.client.as_deref().unwrap_or(granted.text("address"));
         let (user, ca_file) = (granted.text("user"), self.access.admin.ca_file.as_deref());
-        let outcome = work(&ProgramLogin::of_target(address, user, granted.text("password"), ca_file)).await;
+        let outcome = work(&ServerLogin::of_target(address, user, granted.text("password"), ca_file)).await;
         // Only this process knows the password, and a node that has restarted has forgotten it.
         let _ = self.ask(&format!("REVOKE LOGIN {}", quote::text(user))).await;
         outcome

@@ -5,20 +5,20 @@ use super::extension_tables::ExtensionDataArgs;
 use super::findings::FindingKind::Obstacle;
 use super::findings::some_of;
 use super::import::with_hint_to_repeat;
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::online::{self, Ending, ImportSource, OnlineImport};
 use super::options::{ImportChoices, WorkArgs};
 use super::plan::{ImportPlan, MAINTENANCE, plan};
-use super::programs::until_signal;
+use super::programs::{ClientPrograms, until_signal};
 use super::reader::with_named_reader;
 use super::survey::{self, SourceServer};
 use super::target::{AccessArgs, TargetServer};
+use super::unprivileged::WorkDirectory;
 use crate::cli::exit;
 use crate::cli::output::{age, say};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_model::map::MAX_NAME;
-use std::path::Path;
 use std::time::Instant;
 
 #[derive(Args)]
@@ -81,44 +81,45 @@ pub async fn upgrade_database(args: UpgradeDatabaseArgs) -> anyhow::Result<()> {
     // An abort, or a command that is repeated after the cutover, dumps nothing.
     let to = args.to.filter(|to| *to > from && !args.abort);
     let programs = args.work.programs.find(to.map_or(0..=u32::MAX, |to| from..=to))?;
-    let work = async |login: &ProgramLogin| {
+    let work = async |login: &ServerLogin| {
         // The first login to a server's own database creates it.
         let login = &login.to(if args.check { name } else { MAINTENANCE });
-        let origin =
-            ImportSource { programs: &programs, login, server: &server, facts: &facts, upgraded: Some(name) };
-        upgrade(&args, origin, name, from).await
+        let origin = ImportSource { login, server: &server, facts: &facts, upgraded: Some(name) };
+        upgrade(&args, &programs, origin, name, from).await
     };
     server.as_admin("quorate upgrade-database", work).await.map_err(with_hint_to_repeat)
 }
 
 async fn upgrade(
     args: &UpgradeDatabaseArgs,
+    programs: &ClientPrograms,
     origin: ImportSource<'_>,
     name: &str,
     from: u32,
 ) -> anyhow::Result<()> {
-    let (began, ImportSource { programs, login, server, .. }) = (Instant::now(), origin);
-    let mut control = origin.take_control(args.check).await?;
+    let began = Instant::now();
+    let ImportSource { login, server, .. } = origin;
+    let control = origin.take_control(args.check).await?;
     // A check may run beside the upgrade, and drops its reader.
     let reader = if args.check { origin.name_for(&format!("/{name}/check")) } else { origin.reader_name() };
     let (imports, copy) =
         (origin.imports().await?, copy_name(if args.rehearse { "rehearsal" } else { "upgrade" }, name));
     for copy in imports.keys().filter(|_| !args.check) {
-        origin.roll_back(&mut control, copy, name).await?;
+        origin.roll_back(&control, copy, name).await?;
     }
     if args.abort || args.to == Some(from) {
         for copy in
             ["upgrade", "rehearsal"].map(|purpose| copy_name(purpose, name)).iter().filter(|_| !args.check)
         {
             match imports.contains_key(copy) {
-                true => origin.discard(&mut control, copy, name).await?,
-                false => origin.clean(&mut control, copy, name).await?,
+                true => origin.discard(&control, copy, name).await?,
+                false => origin.clean(&control, copy, name).await?,
             }
         }
         if !args.check {
             origin.restore_unlogged(name).await?;
         }
-        control.run(&origin.drop_role(&format!("/{name}"))).await?;
+        origin.drop_role(&control, &format!("/{name}")).await?;
         say(&format!("{} is PostgreSQL {from}, and no upgrade of it is under way.", args.database));
         return Ok(());
     }
@@ -138,7 +139,8 @@ async fn upgrade(
     let directory = args.work.directory()?;
     let work = async {
         let source = login.as_reader(&reader);
-        let mut plan = until_signal(examine(args, origin, (&source, name, &copy), directory.path())).await?;
+        let mut plan =
+            until_signal(examine(args, programs, origin, &source, name, &copy, &directory)).await?;
         if !imports.contains_key(&copy) && origin.facts.databases.contains(&copy) {
             plan.findings.add(
                 Obstacle,
@@ -160,13 +162,13 @@ async fn upgrade(
             source: &source,
             target: login,
             server,
-            directory: directory.path(),
+            directory: &directory,
             jobs: args.work.jobs,
         };
         let nodes =
             Vec::from_iter(server.ask("SHOW NODES").await?.iter().map(|row| row.text("client").to_owned()))
                 .join(",");
-        let for_nodes = ProgramLogin::of_target(&nodes, "", "", None);
+        let for_nodes = ServerLogin::of_target(&nodes, "", "", None);
         let online = OnlineImport {
             origin,
             copier: &copier,
@@ -180,7 +182,7 @@ async fn upgrade(
             () if args.prepare => Ending::Follow,
             () => Ending::Cutover,
         };
-        let (rows, pause) = online.run(&mut control, &[database], ending).await?;
+        let (rows, pause) = online.run(&control, &[database], ending).await?;
         if ending == Ending::Cutover {
             until_signal(origin.restore_unlogged(name))
                 .await
@@ -207,20 +209,22 @@ async fn upgrade(
             ),
         })
     };
-    say(&with_named_reader(programs, login, &reader, work).await?);
+    say(&with_named_reader(login, &reader, work).await?);
     Ok(())
 }
 
 /// Roles and the server's settings need no copy.
 async fn examine(
     args: &UpgradeDatabaseArgs,
+    programs: &ClientPrograms,
     origin: ImportSource<'_>,
-    (source, name, copy): (&ProgramLogin, &str, &str),
-    directory: &Path,
+    source: &ServerLogin,
+    name: &str,
+    copy: &str,
+    directory: &WorkDirectory,
 ) -> anyhow::Result<ImportPlan> {
     say(&format!("examining {}", args.database));
-    let SourceServer { major, mut databases, .. } =
-        survey::server(origin.programs, &origin.login.to(name)).await?;
+    let SourceServer { major, mut databases, .. } = survey::server(&origin.login.to(name)).await?;
     databases.retain(|one| one.name == name);
     let mut server = SourceServer { major, databases, ..SourceServer::default() };
     let (rename, skip_unsupported) = (vec![(name.to_owned(), copy.to_owned())], args.skip_unsupported);
@@ -231,13 +235,13 @@ async fn examine(
         extension_data: args.extension_data.clone(),
         ..ImportChoices::default()
     };
-    survey::databases(origin.programs, source, (&mut server, &choices), directory).await?;
+    survey::databases(programs, source, (&mut server, &choices), directory).await?;
     let facts = super::target::TargetFacts { databases: Default::default(), ..origin.facts.clone() };
     let mut plan = plan(server, &facts, &choices, &Default::default());
     plan.findings
         .0
         .retain(|finding| finding.subject.starts_with("database") || finding.subject.starts_with("role"));
-    online::find_obstacles(origin.programs, source, &mut plan, true).await?;
+    online::find_obstacles(source, &mut plan, true).await?;
     origin.examine_unlogged(name, &mut plan.findings).await?;
     if let Some(slots) = plan
         .databases

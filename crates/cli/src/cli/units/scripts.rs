@@ -100,12 +100,15 @@ fn lacking<'f>(
 impl ScriptRun<'_> {
     async fn applied(&self) -> Stepped<BTreeMap<String, (String, bool)>> {
         let exists = rows(
-            self.client.simple_query(&format!("SELECT 1 WHERE to_regclass('{TABLE}') IS NOT NULL")).await?,
+            self.client
+                .simple_query(&format!("SELECT 1 WHERE pg_catalog.to_regclass('{TABLE}') IS NOT NULL"))
+                .await?,
         );
         if exists.is_empty() {
             let create = format!(
-                "CREATE SCHEMA IF NOT EXISTS quorate_unit; CREATE TABLE {TABLE} (name text PRIMARY KEY, checksum text NOT NULL, \
-                 version bigint NOT NULL, began_at timestamptz NOT NULL DEFAULT now(), ended_at timestamptz)"
+                "CREATE SCHEMA IF NOT EXISTS quorate_unit; CREATE TABLE {TABLE} (name pg_catalog.text PRIMARY KEY, \
+                 checksum pg_catalog.text NOT NULL, version bigint NOT NULL, \
+                 began_at pg_catalog.timestamptz NOT NULL DEFAULT pg_catalog.now(), ended_at pg_catalog.timestamptz)"
             );
             self.client.batch_execute(&create).await?;
         }
@@ -138,7 +141,7 @@ impl ScriptRun<'_> {
         }
         self.client
             .batch_execute(&format!(
-                "RESET ROLE; UPDATE {TABLE} SET ended_at = pg_catalog.clock_timestamp() WHERE name = {name}"
+                "RESET ROLE; UPDATE {TABLE} SET ended_at = pg_catalog.clock_timestamp() WHERE name OPERATOR(pg_catalog.=) {name}"
             ))
             .await?;
         if has_transaction {

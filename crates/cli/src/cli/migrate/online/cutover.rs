@@ -4,7 +4,7 @@ use super::link::DatabaseLink;
 use super::{Ending, OnlineImport, POLL, rest};
 use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::until_signal;
-use crate::cli::migrate::session::PsqlSession;
+use crate::cli::migrate::session::DriverSession;
 use crate::cli::output::say;
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_model::slots::is_of_import;
@@ -35,7 +35,7 @@ impl OnlineImport<'_> {
     /// Returns the rows of the tables that were not followed, and how long the writers were stopped.
     pub(super) async fn cut_over(
         &self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         databases: &[&PlannedDatabase],
         verified: &[String],
         ending: Ending,
@@ -47,19 +47,19 @@ impl OnlineImport<'_> {
                 Ok(outcome) => outcome,
                 Err(error) => {
                     // Its lock is needed again, and it may be in the middle of a statement.
-                    control.close().await;
+                    control.disconnect();
                     drop(links);
                     return Err(self.give_up(error, databases).await);
                 }
             };
-        for link in &mut links {
+        for link in &links {
             let (copy, is_dropped) =
                 (&link.database.name, ending == Ending::Cutover && self.origin.upgraded.is_some());
             let tidy = async {
                 if !is_dropped {
-                    link.source.run(&self.origin.drop_publication(copy)).await?;
+                    self.origin.drop_publication(&link.source, copy).await?;
                 }
-                control.run(&self.origin.drop_role(copy)).await
+                self.origin.drop_role(control, copy).await
             };
             if let Err(error) = tidy.await {
                 say(&format!(
@@ -73,7 +73,7 @@ impl OnlineImport<'_> {
 
     async fn switch<'a>(
         &'a self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         (databases, verified): (&[&'a PlannedDatabase], &[String]),
         links: &mut Vec<DatabaseLink<'a>>,
         ending: Ending,
@@ -83,7 +83,7 @@ impl OnlineImport<'_> {
         for database in databases {
             links.push(DatabaseLink::open(self, database).await?);
         }
-        for link in links.iter_mut() {
+        for link in links.iter() {
             link.catch_up().await?;
         }
         let freezes = is_real && self.origin.upgraded.is_some();
@@ -116,7 +116,7 @@ impl OnlineImport<'_> {
             }
             say("cutover: copying the rest");
             let each =
-                links.iter_mut().zip(verified).map(|(link, verified)| self.complete(link, verified, is_real));
+                links.iter().zip(verified).map(|(link, verified)| self.complete(link, verified, is_real));
             Ok::<u64, anyhow::Error>(futures::future::try_join_all(each).await?.into_iter().sum())
         };
         let limit = if is_real { Duration::from_secs(max_pause) } else { Duration::MAX };
@@ -137,7 +137,7 @@ impl OnlineImport<'_> {
 
     async fn complete(
         &self,
-        link: &mut DatabaseLink<'_>,
+        link: &DatabaseLink<'_>,
         verified: &str,
         is_closed: bool,
     ) -> anyhow::Result<u64> {
@@ -170,7 +170,7 @@ impl OnlineImport<'_> {
             link.check_definitions().await?;
             link.check_extension_tables().await?;
             link.follows_within(Duration::MAX).await?;
-            let rows = rest::copy_rest(link, &self.copier.directory.join(&link.name), is_closed).await?;
+            let rows = rest::copy_rest(link, is_closed).await?;
             ensure!(
                 link.generation().await? == verified,
                 "a table was altered since it was verified; hint: repeat the command"
@@ -187,12 +187,12 @@ impl OnlineImport<'_> {
     /// Opens the source again for each copy that has not opened. Returns the error, with what became of them.
     async fn give_up(&self, error: anyhow::Error, databases: &[&PlannedDatabase]) -> anyhow::Error {
         let roll_back = async || {
-            let (mut control, importing) =
-                (self.origin.take_control(false).await?, self.origin.imports().await?);
+            let control = self.origin.take_control(false).await?;
+            let importing = self.origin.imports().await?;
             let unfinished =
                 Vec::from_iter(databases.iter().filter(|database| importing.contains_key(&database.name)));
             for database in &unfinished {
-                self.origin.roll_back(&mut control, &database.name, &database.source.name).await?;
+                self.origin.roll_back(&control, &database.name, &database.source.name).await?;
             }
             Ok::<_, anyhow::Error>(unfinished.len())
         };

@@ -1,14 +1,14 @@
-//! A session in a database and one in its copy, and how far the copy has followed.
+//! Sessions in a database and in its copy, and how far the copy has followed.
 
 use super::OnlineImport;
-use crate::cli::migrate::compare::{PLAIN_OUTPUT, RELATIONS, omitted_relations};
-use crate::cli::migrate::extension_tables::{self, ExtensionTableContents};
+use crate::cli::migrate::compare::{RELATIONS, omitted_relations};
+use crate::cli::migrate::extension_tables;
 use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::LongStep;
-use crate::cli::migrate::session::PsqlSession;
+use crate::cli::migrate::rows::{PLAIN_OUTPUT, StoredRelation, open_for_reading};
+use crate::cli::migrate::session::DriverSession;
 use anyhow::{bail, ensure};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use std::time::{Duration, Instant};
 
 const FINGERPRINT: &str = include_str!("fingerprint.sql");
@@ -26,26 +26,25 @@ const KEEP_BACKEND: &str =
 /// A row of `relations.sql`.
 #[derive(Deserialize)]
 pub struct SourceRelation {
-    oid: u32,
-    /// Qualified and quoted.
-    pub name: String,
-    pub is_sequence: bool,
+    #[serde(flatten)]
+    pub stored: StoredRelation,
     pub is_published: bool,
     pub is_referenced: bool,
     pub forces_security: bool,
-    pub checksum: String,
-    pub stored_columns: Option<String>,
 }
 
 pub struct DatabaseLink<'a> {
     pub database: &'a PlannedDatabase,
-    pub source: PsqlSession,
-    pub target: PsqlSession,
+    pub source: DriverSession,
+    /// This session can read every row of the copy, and runs nothing of the tenant's.
+    pub target: DriverSession,
+    /// Writing to the copy runs the tenant's functions, which can change the session's settings.
+    pub writer: DriverSession,
     pub relations: Vec<SourceRelation>,
     /// Of its slot and its publication.
     pub name: String,
-    /// The statements after which the source's session, and the target's, can read every row.
-    pub become_reader: [String; 2],
+    /// In an upgrade, the role as which the source's session can read every row.
+    source_reader: Option<&'a str>,
     server: &'a str,
 }
 
@@ -55,40 +54,54 @@ impl<'a> DatabaseLink<'a> {
         database: &'a PlannedDatabase,
     ) -> anyhow::Result<DatabaseLink<'a>> {
         let (origin, name) = (&import.origin, import.origin.name_for(&database.name));
-        let logins = (origin.login.to(&database.source.name), import.copier.target.to(&database.name));
-        let (mut source, mut target) = tokio::try_join!(
-            PsqlSession::open(origin.programs, &logins.0),
-            PsqlSession::open(origin.programs, &logins.1)
+        let original = origin.login.to(&database.source.name);
+        let copy = import.copier.target.to(&database.name);
+        let reader = copy.as_reader(import.reader);
+        let (source, target, writer) = tokio::try_join!(
+            open_for_reading(&original),
+            open_for_reading(&reader),
+            DriverSession::open(&copy)
         )?;
-        let (begin, as_reader) = (
-            format!("{PLAIN_OUTPUT}SET synchronous_commit = on; {KEEP_BACKEND}"),
-            format!("SET ROLE {};\n", import.reader),
-        );
+        let source_reader = origin.upgraded.map(|_| import.reader);
+        // Ending a session that has just ended by itself gives a warning.
+        let begin = format!("SET client_min_messages = error; SET synchronous_commit = on; {KEEP_BACKEND}");
         let own = format!("{begin} SET lo_compat_privileges = on;");
-        source.run(if origin.upgraded.is_some() { &own } else { &begin }).await?;
-        target.run(&own).await?;
+        source.run(if source_reader.is_some() { &own } else { &begin }).await?;
+        writer.run(&format!("{PLAIN_OUTPUT}{own}")).await?;
         let list = format!(
             "SELECT to_jsonb(relations) || jsonb_build_object('is_published', oid::oid IN (SELECT prrelid FROM pg_publication_rel \
              JOIN pg_publication p ON p.oid = prpubid WHERE pubname = '{name}')) FROM ({RELATIONS}) relations ORDER BY name;"
         );
         let (mut relations, omitted): (Vec<SourceRelation>, _) =
             (source.rows(&list).await?, omitted_relations(database));
-        relations.retain(|relation| !omitted.contains(&relation.oid));
-        let become_reader =
-            [if origin.upgraded.is_some() { as_reader.clone() } else { String::new() }, as_reader];
+        relations.retain(|relation| !omitted.contains(&relation.stored.oid));
         let server = origin.server.name;
-        Ok(DatabaseLink { database, source, target, relations, name, become_reader, server })
+        Ok(DatabaseLink { database, source, target, writer, relations, name, source_reader, server })
     }
 
-    /// Runs queries on both sides at once, with the right to read every row.
-    pub async fn read_both<T: DeserializeOwned>(&mut self, script: &str) -> anyhow::Result<(Vec<T>, Vec<T>)> {
-        let [here, there] =
-            self.become_reader.each_ref().map(|before| format!("{before}{script}\nRESET ROLE;"));
-        tokio::try_join!(self.source.rows(&here), self.target.rows(&there))
+    pub async fn close(self) {
+        tokio::join!(self.source.close(), self.target.close(), self.writer.close());
+    }
+
+    /// Gives the source's session the right to read every row while the work runs.
+    pub async fn reading<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let Some(reader) = self.source_reader else { return work.await };
+        self.source.run(&format!("SET ROLE {reader}")).await?;
+        let value = work.await?;
+        self.source.run("SET ROLE NONE").await?;
+        Ok(value)
+    }
+
+    /// Reads both sides at once, with the right to read every row.
+    pub async fn read_both<T>(
+        &self,
+        read: impl AsyncFn(&DriverSession) -> anyhow::Result<T>,
+    ) -> anyhow::Result<(T, T)> {
+        tokio::try_join!(self.reading(read(&self.source)), read(&self.target))
     }
 
     /// Logical replication does not carry definitions.
-    pub async fn check_definitions(&mut self) -> anyhow::Result<()> {
+    pub async fn check_definitions(&self) -> anyhow::Result<()> {
         let query = format!(
             "SELECT to_jsonb(obj_description(oid, 'pg_publication') = ({FINGERPRINT}) || ({PROPERTIES})) FROM pg_publication WHERE pubname = '{}';",
             self.name
@@ -105,29 +118,30 @@ impl<'a> DatabaseLink<'a> {
     }
 
     /// The tables and sequences of extensions are neither followed nor copied in the cutover.
-    pub async fn check_extension_tables(&mut self) -> anyhow::Result<()> {
-        let script = extension_tables::contents_script(&self.database.skipped_extensions);
-        let (wanted, found) = self.read_both::<ExtensionTableContents>(&script).await?;
+    pub async fn check_extension_tables(&self) -> anyhow::Result<()> {
+        let skipped = &self.database.skipped_extensions;
+        let (wanted, found) =
+            self.read_both(async |side| extension_tables::contents(side, skipped).await).await?;
         extension_tables::check_copy(&wanted, &found, "give --abort")
     }
 
     /// Changes when `ALTER … USING` rewrites a table's values, which neither replication nor the definitions show.
-    pub async fn generation(&mut self) -> anyhow::Result<String> {
+    pub async fn generation(&self) -> anyhow::Result<String> {
         let columns = format!(
             "SELECT sum(xmin::text::bigint) FROM pg_attribute WHERE attrelid IN (SELECT prrelid FROM pg_publication_rel \
              JOIN pg_publication p ON p.oid = prpubid WHERE pubname = '{}');",
             self.name
         );
-        Ok(self.source.run(&columns).await?.concat())
+        Ok(self.source.column(&columns, 0).await?.concat())
     }
 
     /// A position after every commit until now, in flushed WAL.
-    async fn mark(&mut self) -> anyhow::Result<String> {
+    async fn mark(&self) -> anyhow::Result<String> {
         self.source.row("SELECT to_jsonb(pg_logical_emit_message(true, 'quorate', 'import'));").await
     }
 
     /// The bytes before the mark that the copy has not confirmed, and the process that sends them.
-    async fn lag(&mut self, mark: &str) -> anyhow::Result<(u64, Option<u32>)> {
+    async fn lag(&self, mark: &str) -> anyhow::Result<(u64, Option<u32>)> {
         let query = format!(
             "SELECT jsonb_build_array(greatest('{mark}' - confirmed_flush_lsn, 0), active_pid) FROM pg_replication_slots s \
              WHERE slot_name = '{}' AND plugin IS NOT NULL AND to_jsonb(s) ->> 'wal_status' IS DISTINCT FROM 'lost';",
@@ -137,7 +151,7 @@ impl<'a> DatabaseLink<'a> {
     }
 
     /// Whether the copy gets every commit until now within the limit. It confirms only what its quorum has.
-    pub async fn follows_within(&mut self, limit: Duration) -> anyhow::Result<bool> {
+    pub async fn follows_within(&self, limit: Duration) -> anyhow::Result<bool> {
         let (began, mark, mut pause) = (Instant::now(), self.mark().await?, FIRST_POLL);
         while self.lag(&mark).await?.0 > 0 {
             if began.elapsed() > limit {
@@ -150,7 +164,7 @@ impl<'a> DatabaseLink<'a> {
     }
 
     /// Returns when the copy is less than a second behind.
-    pub async fn catch_up(&mut self) -> anyhow::Result<()> {
+    pub async fn catch_up(&self) -> anyhow::Result<()> {
         let (copy, mut step, mut least) = (&self.database.name, None, (u64::MAX, Instant::now()));
         let (mut progress, mut sender) = ((String::new(), u64::MAX, Instant::now()), (None, Instant::now()));
         while !self.follows_within(Duration::from_secs(1)).await? {
@@ -188,10 +202,16 @@ impl<'a> DatabaseLink<'a> {
     }
 }
 
-/// The statement that makes the definitions as they are now those that the publication `name` is checked against.
-pub fn record_definitions(name: &str, database: &PlannedDatabase) -> String {
+/// Makes the definitions as they are now those that the publication `name` is checked against.
+pub async fn record_definitions(
+    source: &DriverSession,
+    name: &str,
+    database: &PlannedDatabase,
+) -> anyhow::Result<()> {
     let hash = &database.source.properties_hash;
-    format!("SELECT format('COMMENT ON PUBLICATION {name} IS %L', ({FINGERPRINT}) || '{hash}') \\gexec\n")
+    let comment =
+        format!("SELECT format('COMMENT ON PUBLICATION {name} IS %L', ({FINGERPRINT}) || '{hash}')");
+    source.run_generated(&comment).await
 }
 
 fn is_lost(what: &str) -> anyhow::Error {

@@ -18,11 +18,11 @@ pub use source::ImportSource;
 
 use super::copy::DatabaseCopier;
 use super::findings::some_of;
-use super::login::ProgramLogin;
+use super::login::ServerLogin;
 use super::options::WorkArgs;
 use super::plan::PlannedDatabase;
 use super::programs::{LongStep, until_signal};
-use super::session::PsqlSession;
+use super::session::DriverSession;
 use anyhow::Context;
 use link::DatabaseLink;
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ pub enum Ending {
 pub struct OnlineImport<'a> {
     pub origin: ImportSource<'a>,
     pub copier: &'a DatabaseCopier<'a>,
-    pub for_nodes: &'a ProgramLogin,
+    pub for_nodes: &'a ServerLogin,
     /// Reads the copies, and in an upgrade the source too.
     pub reader: &'a str,
     /// Of an upgrade.
@@ -55,7 +55,7 @@ impl OnlineImport<'_> {
     /// Returns the number of rows, and how long the writers were stopped.
     pub async fn run(
         &self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         databases: &[&PlannedDatabase],
         ending: Ending,
     ) -> anyhow::Result<(u64, Option<Duration>)> {
@@ -84,27 +84,30 @@ impl OnlineImport<'_> {
 
     /// All that a cutover needs and that takes long. Returns the rows that it has verified, and in which generation.
     async fn prepare(&self, database: &PlannedDatabase, ending: Ending) -> anyhow::Result<(u64, String)> {
-        let mut link = DatabaseLink::open(self, database).await?;
+        let link = DatabaseLink::open(self, database).await?;
         if self.work.redefined {
-            link.source.run(&link::record_definitions(&link.name, database)).await?;
+            link.source.run(source::BEGIN_WITHOUT_TRIGGERS).await?;
+            link::record_definitions(&link.source, &link.name, database).await?;
+            link.source.run("COMMIT").await?;
         }
         link.check_definitions().await?;
         link.check_extension_tables().await?;
         link.catch_up().await?;
         let generation = link.generation().await?;
-        let comparison = verify::verify(self, &mut link).await?;
+        let comparison = verify::verify(self, &link).await?;
         anyhow::ensure!(
             comparison.differences.is_empty(),
             "the copy differs from the source: {}; hint: give --abort, and begin again",
             some_of(&comparison.differences)
         );
         if ending != Ending::Follow {
-            link.target.run(rest::REFRESH_VIEWS).await?;
+            link.writer.run_generated(rest::REFRESH_VIEWS).await?;
         }
         if ending == Ending::Cutover {
             self.protect(&database.name).await?;
             self.origin.protect_unlogged_of_copy(&database.name).await?;
         }
+        link.close().await;
         Ok((comparison.rows, generation))
     }
 

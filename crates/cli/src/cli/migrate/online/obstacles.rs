@@ -4,9 +4,9 @@ use super::link::PROPERTIES;
 use crate::cli::migrate::compare::RELATIONS;
 use crate::cli::migrate::findings::FindingKind::{Note, Obstacle};
 use crate::cli::migrate::findings::{ImportFindings, some_of};
-use crate::cli::migrate::login::ProgramLogin;
+use crate::cli::migrate::login::ServerLogin;
 use crate::cli::migrate::plan::{ImportPlan, MAINTENANCE};
-use crate::cli::migrate::programs::ClientPrograms;
+use crate::cli::migrate::rows::UNTRUSTED_CALLERS;
 use serde::Deserialize;
 
 #[derive(Deserialize)]
@@ -24,6 +24,8 @@ struct OnlineFacts {
     keyless_bytes: u64,
     large_object_bytes: u64,
     triggers: Vec<String>,
+    /// These call another role's function, and fire even in the replica role.
+    event_triggers: Vec<String>,
     /// Referenced by a table that is not published.
     untruncatable: Vec<String>,
     properties_hash: String,
@@ -33,19 +35,18 @@ struct OnlineFacts {
 
 /// An upgrade gets the rights and the settings that it needs by itself.
 pub async fn find_obstacles(
-    programs: &ClientPrograms,
-    login: &ProgramLogin,
+    login: &ServerLogin,
     plan: &mut ImportPlan,
     is_upgrade: bool,
 ) -> anyhow::Result<()> {
     let query = format!(
-        "WITH relations AS ({RELATIONS}), properties AS ({PROPERTIES})\n{}",
+        "WITH relations AS ({RELATIONS}), properties AS ({PROPERTIES}), untrusted_callers AS ({UNTRUSTED_CALLERS})\n{}",
         include_str!("obstacles.sql")
     );
     let followed = Vec::from_iter(plan.databases.iter_mut().filter(|one| one.name != MAINTENANCE));
     let count = followed.len();
     for (at, database) in followed.into_iter().enumerate() {
-        let facts: OnlineFacts = programs.row(&login.to(&database.source.name), &query).await?;
+        let facts: OnlineFacts = login.to(&database.source.name).row(&query).await?;
         let subject = format!("database {}", database.source.name);
         if !is_upgrade {
             of_rights(&facts, &subject, (at == 0).then_some(count), &mut plan.findings);
@@ -114,6 +115,12 @@ fn of_contents(facts: &OnlineFacts, subject: &str, findings: &mut ImportFindings
     if !facts.triggers.is_empty() {
         let text = format!("the triggers {} would fire in the copy too", some_of(&facts.triggers));
         findings.add(Obstacle, subject, text, "make each an ordinary one, by ALTER TABLE … ENABLE TRIGGER");
+    }
+    if !facts.event_triggers.is_empty() {
+        let names = some_of(&facts.event_triggers);
+        let text =
+            format!("the event triggers {names} would run another role's functions with this login's rights");
+        findings.add(Obstacle, subject, text, "make each an ordinary one, by ALTER EVENT TRIGGER … ENABLE");
     }
     if facts.is_quorate && facts.has_jobs {
         findings.add(

@@ -1,17 +1,16 @@
 //! Copies what logical replication does not carry: tables without a key, unlogged ones, sequences and large objects.
 
 use super::link::{DatabaseLink, SourceRelation};
-use crate::cli::migrate::compare::{Checksum, LARGE_OBJECT_PIECES};
+use crate::cli::migrate::compare::LARGE_OBJECT_PIECES;
 use crate::cli::migrate::findings::some_of;
+use crate::cli::migrate::rows::SequenceState;
 use anyhow::ensure;
 use quorate_proxy::sql::server::literal;
 use std::collections::BTreeMap;
-use std::path::Path;
-use tokio::io::AsyncReadExt;
 
-/// A restore has created them in the order of their dependencies.
+/// A restore has created them in the order of their dependencies. PostgreSQL refreshes each as its owner.
 pub const REFRESH_VIEWS: &str = "SET row_security = on; SET session_replication_role = replica; SELECT format('REFRESH MATERIALIZED VIEW %s', oid::regclass) \
-    FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid \\gexec";
+    FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 /// In one query, which locks them all.
 const SEQUENCES_AT_ONCE: usize = 200;
 /// For each large object its OID, its hash, and the statements that give it its owner, privileges and comment.
@@ -22,23 +21,24 @@ const LARGE_OBJECTS: &str = "SELECT jsonb_build_array(oid::bigint, hash, concat(
     FROM pg_largeobject_metadata JOIN (SELECT object AS oid, md5(string_agg(hash, '' ORDER BY place)) AS hash FROM pieces GROUP BY 1) hashes USING (oid);";
 
 /// Returns the rows of those tables. Only what differs is copied, and it is compared again if the source `is_still`.
-pub async fn copy_rest(link: &mut DatabaseLink<'_>, file: &Path, is_still: bool) -> anyhow::Result<u64> {
-    let relations = std::mem::take(&mut link.relations);
-    let tables = Vec::from_iter(relations.iter().filter(|one| !one.is_sequence && !one.is_published));
+pub async fn copy_rest(link: &DatabaseLink<'_>, is_still: bool) -> anyhow::Result<u64> {
+    let relations = &link.relations;
+    let tables = Vec::from_iter(relations.iter().filter(|one| !one.stored.is_sequence && !one.is_published));
     let (rows, changed) = differing(link, &tables).await?;
     for table in &changed {
-        copy_table(link, table, file).await?;
+        copy_table(link, table).await?;
     }
     let still = if is_still { differing(link, &changed).await?.1 } else { Vec::new() };
-    let names = Vec::from_iter(still.iter().map(|table| table.name.clone()));
+    let names = Vec::from_iter(still.iter().map(|table| table.stored.name.clone()));
     ensure!(names.is_empty(), "the copy of {} differs from the source", some_of(&names));
-    for sequences in Vec::from_iter(relations.iter().filter(|one| one.is_sequence)).chunks(SEQUENCES_AT_ONCE)
+    for sequences in
+        Vec::from_iter(relations.iter().filter(|one| one.stored.is_sequence)).chunks(SEQUENCES_AT_ONCE)
     {
         copy_sequences(link, sequences).await?;
     }
     let changed = differing_objects(link).await?;
     if !changed.is_empty() {
-        copy_objects(link, &changed, file).await?;
+        copy_objects(link, &changed).await?;
         ensure!(
             !is_still || differing_objects(link).await?.is_empty(),
             "the copy of the large objects differs from the source"
@@ -48,83 +48,63 @@ pub async fn copy_rest(link: &mut DatabaseLink<'_>, file: &Path, is_still: bool)
 }
 
 async fn differing<'r>(
-    link: &mut DatabaseLink<'_>,
+    link: &DatabaseLink<'_>,
     tables: &[&'r SourceRelation],
 ) -> anyhow::Result<(u64, Vec<&'r SourceRelation>)> {
-    let script = String::from_iter(tables.iter().map(|table| format!("{};\n", table.checksum)));
-    let (wanted, found) = link.read_both::<Checksum>(&script).await?;
-    let changed = tables.iter().zip(wanted.iter().zip(&found)).filter(|(_, (wanted, found))| wanted != found);
-    Ok((wanted.iter().map(|(_, _, rows, _)| rows).sum(), changed.map(|(table, _)| *table).collect()))
+    let mut rows = 0;
+    let mut changed = Vec::new();
+    for table in tables {
+        let (wanted, found) = link.read_both(async |side| table.stored.sum(side, "").await).await?;
+        rows += wanted.rows;
+        changed.extend((wanted != found).then_some(*table));
+    }
+    Ok((rows, changed))
 }
 
-/// Has the rows of `query` take the way through `file` into `table`, between the statements of `around`.
+/// Feeds the source's `copy_to` into the copy's `copy_from`, in one transaction with `before` and `after`.
 async fn transfer(
-    link: &mut DatabaseLink<'_>,
-    query: &str,
-    file: &Path,
-    table: &str,
-    around: [&str; 2],
+    link: &DatabaseLink<'_>,
+    before: &str,
+    copy_to: &str,
+    copy_from: &str,
+    after: &[String],
 ) -> anyhow::Result<()> {
-    let (path, encoding) = (
-        file.to_string_lossy().replace('\\', "\\\\").replace('\'', "''"),
-        literal(&link.database.source.encoding),
-    );
-    link.source
-        .run(&format!(
-            "{}COPY ({query}) TO STDOUT (ENCODING {encoding}) \\g '{path}'\nRESET ROLE;",
-            link.become_reader[0]
-        ))
+    link.writer.run(&format!("BEGIN; SET LOCAL session_replication_role = replica; {before}")).await?;
+    link.reading(async { link.writer.copy_in(copy_from, link.source.copy_out(copy_to).await?).await })
         .await?;
-    let before = format!(
-        "BEGIN; SET LOCAL session_replication_role = replica; {}\nCOPY {table} FROM STDIN (ENCODING {encoding});\n",
-        around[0]
-    );
-    let after = format!("\\.\n{}\nCOMMIT;", around[1]);
-    link.target
-        .feed(before.as_bytes().chain(tokio::fs::File::open(file).await?).chain(after.as_bytes()))
-        .await?;
-    Ok(tokio::fs::remove_file(file).await?)
+    for statements in after {
+        link.writer.run(statements).await?;
+    }
+    link.writer.run("COMMIT").await
 }
 
-async fn copy_table(link: &mut DatabaseLink<'_>, table: &SourceRelation, file: &Path) -> anyhow::Result<()> {
-    let (name, columns) = (&table.name, table.stored_columns.as_deref().unwrap_or_default());
+async fn copy_table(link: &DatabaseLink<'_>, table: &SourceRelation) -> anyhow::Result<()> {
+    let name = &table.stored.name;
     let security = |word: &str| {
-        if table.forces_security {
-            format!("ALTER TABLE ONLY {name} {word} ROW LEVEL SECURITY;")
-        } else {
-            String::new()
-        }
+        table.forces_security.then(|| format!("ALTER TABLE ONLY {name} {word} ROW LEVEL SECURITY;"))
     };
-    let empty = format!(
-        "{} {} ONLY {name};",
-        security("NO FORCE"),
-        if table.is_referenced { "DELETE FROM" } else { "TRUNCATE" }
-    );
-    let into = if columns.is_empty() { name.clone() } else { format!("{name} ({columns})") };
-    transfer(link, &format!("SELECT {columns} FROM ONLY {name}"), file, &into, [&empty, &security("FORCE")])
-        .await
+    let verb = if table.is_referenced { "DELETE FROM" } else { "TRUNCATE" };
+    let empty = format!("{} {verb} ONLY {name}", security("NO FORCE").unwrap_or_default());
+    let copy_to = table.stored.copy_statement("TO STDOUT");
+    let copy_from = table.stored.copy_statement("FROM STDIN");
+    transfer(link, &empty, &copy_to, &copy_from, security("FORCE").as_slice()).await
 }
 
-async fn copy_sequences(link: &mut DatabaseLink<'_>, sequences: &[&SourceRelation]) -> anyhow::Result<()> {
-    let read = sequences.iter().map(|one| {
-        format!("SELECT {}::text AS name, last_value, is_called FROM {}", literal(&one.name), one.name)
+async fn copy_sequences(link: &DatabaseLink<'_>, sequences: &[&SourceRelation]) -> anyhow::Result<()> {
+    let read = Vec::from_iter(sequences.iter().map(|one| one.stored.sequence_query())).join(";");
+    let states: Vec<SequenceState> = link.reading(link.source.rows(&read)).await?;
+    ensure!(states.len() == sequences.len(), "a sequence cannot be read");
+    let calls = sequences.iter().zip(states).map(|(one, (last_value, is_called))| {
+        format!("pg_catalog.setval({}, '{last_value}', {is_called})", literal(&one.stored.name))
     });
-    let read = format!(
-        "{}SELECT jsonb_agg(one) FROM ({}) one; RESET ROLE;",
-        link.become_reader[0],
-        Vec::from_iter(read).join(" UNION ALL ")
-    );
-    let values = literal(&link.source.run(&read).await?.concat());
-    let set = format!(
-        "SELECT count(setval(name::regclass, last_value, is_called)) FROM jsonb_to_recordset({values}) AS one (name text, last_value bigint, is_called bool);"
-    );
-    link.target.run(&set).await.map(drop)
+    link.writer.run(&format!("SELECT {}", Vec::from_iter(calls).join(", "))).await
 }
 
 /// By OID, with the statements for its properties. `None` if only the copy has it.
-async fn differing_objects(link: &mut DatabaseLink<'_>) -> anyhow::Result<BTreeMap<u32, Option<String>>> {
+async fn differing_objects(link: &DatabaseLink<'_>) -> anyhow::Result<BTreeMap<u32, Option<String>>> {
+    let query = format!("{LARGE_OBJECT_PIECES}{LARGE_OBJECTS}");
     let (wanted, found) =
-        link.read_both::<(u32, String, String)>(&format!("{LARGE_OBJECT_PIECES}{LARGE_OBJECTS}")).await?;
+        link.read_both(async |side| side.rows::<(u32, String, String)>(&query).await).await?;
     let mut found =
         BTreeMap::from_iter(found.into_iter().map(|(oid, hash, properties)| (oid, (hash, properties))));
     let is_changed = |(oid, hash, properties): &(u32, String, String)| {
@@ -137,9 +117,8 @@ async fn differing_objects(link: &mut DatabaseLink<'_>) -> anyhow::Result<BTreeM
 }
 
 async fn copy_objects(
-    link: &mut DatabaseLink<'_>,
+    link: &DatabaseLink<'_>,
     changed: &BTreeMap<u32, Option<String>>,
-    file: &Path,
 ) -> anyhow::Result<()> {
     let all = format!("'{{{}}}'::oid[]", Vec::from_iter(changed.keys().map(u32::to_string)).join(","));
     let query = format!(
@@ -150,11 +129,10 @@ async fn copy_objects(
         "CREATE TEMPORARY TABLE pieces (object oid, place bigint, data bytea) ON COMMIT DROP; \
          SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata WHERE oid = ANY ({all});"
     );
-    let properties =
-        String::from_iter(changed.values().flatten().map(|statements| format!("{statements}\n")));
-    let after = format!(
-        "SELECT count(lo_create(object)) FROM pg_temp.pieces WHERE place = 0; \
-         SELECT count(lo_put(object, place, data)) FROM pg_temp.pieces WHERE data <> '';\n{properties}"
-    );
-    transfer(link, &query, file, "pg_temp.pieces", [&before, &after]).await
+    let create = "SELECT count(lo_create(object)) FROM pg_temp.pieces WHERE place = 0; \
+        SELECT count(lo_put(object, place, data)) FROM pg_temp.pieces WHERE data <> ''";
+    let mut after = vec![create.to_owned()];
+    after.extend(changed.values().flatten().cloned());
+    transfer(link, &before, &format!("COPY ({query}) TO STDOUT"), "COPY pg_temp.pieces FROM STDIN", &after)
+        .await
 }

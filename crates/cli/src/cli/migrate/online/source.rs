@@ -1,11 +1,10 @@
 //! What an import has at its source: for each database a role, a publication and a slot, all of one name.
 
 use crate::cli::migrate::findings::some_of;
-use crate::cli::migrate::login::ProgramLogin;
+use crate::cli::migrate::login::ServerLogin;
 use crate::cli::migrate::options::ImportChoices;
 use crate::cli::migrate::plan::MAINTENANCE;
-use crate::cli::migrate::programs::ClientPrograms;
-use crate::cli::migrate::session::PsqlSession;
+use crate::cli::migrate::session::DriverSession;
 use crate::cli::migrate::target::{TargetFacts, TargetServer};
 use crate::cli::output::say;
 use anyhow::{Context, ensure};
@@ -15,12 +14,14 @@ use std::collections::BTreeMap;
 
 /// The sessions of a command that was killed end in a moment.
 const LOCK_ATTEMPTS: u32 = 20;
+/// An event trigger would run with the rights of the source's login. A superuser can always turn them off.
+pub const BEGIN_WITHOUT_TRIGGERS: &str = "BEGIN; DO $$ BEGIN SET LOCAL session_replication_role = replica; \
+    EXCEPTION WHEN insufficient_privilege THEN NULL; END $$;";
 
 #[derive(Clone, Copy)]
 pub struct ImportSource<'a> {
-    pub programs: &'a ClientPrograms,
     /// To a database that is not imported.
-    pub login: &'a ProgramLogin,
+    pub login: &'a ServerLogin,
     pub server: &'a TargetServer<'a>,
     pub facts: &'a TargetFacts,
     /// The database, if the source is the server itself.
@@ -52,8 +53,8 @@ impl ImportSource<'_> {
     }
 
     /// The session that closes and opens databases. Its lock keeps a second command from opening what this one has closed.
-    pub async fn take_control(&self, only_checks: bool) -> anyhow::Result<PsqlSession> {
-        let mut control = PsqlSession::open(self.programs, self.login).await?;
+    pub async fn take_control(&self, only_checks: bool) -> anyhow::Result<DriverSession> {
+        let control = DriverSession::open(self.login).await?;
         let lock =
             format!("SELECT to_jsonb(pg_try_advisory_lock(hashtextextended('{}', 0)));", self.reader_name());
         for _ in 0..LOCK_ATTEMPTS {
@@ -67,10 +68,16 @@ impl ImportSource<'_> {
 
     /// It follows a database's name in `SHOW IMPORTS`, since two sources may have the same.
     pub async fn identity(&self) -> anyhow::Result<String> {
-        const QUERY: &str = "SELECT CASE WHEN has_function_privilege('pg_control_system()', 'EXECUTE') \
-            THEN $$SELECT to_jsonb(' of system ' || system_identifier) FROM pg_control_system()$$ \
-            ELSE $$SELECT to_jsonb(text ' of a system')$$ END \\gexec";
-        if self.upgraded.is_some() { Ok(String::new()) } else { self.programs.row(self.login, QUERY).await }
+        const MAY_ASK: &str = "SELECT to_jsonb(has_function_privilege('pg_control_system()', 'EXECUTE'))";
+        if self.upgraded.is_some() {
+            Ok(String::new())
+        } else if self.login.row(MAY_ASK).await? {
+            self.login
+                .row("SELECT to_jsonb(' of system ' || system_identifier) FROM pg_control_system()")
+                .await
+        } else {
+            Ok(" of a system".to_owned())
+        }
     }
 
     /// The names at the source, by those of the copies.
@@ -85,7 +92,7 @@ impl ImportSource<'_> {
     /// Rolls back a cutover that a command has left unfinished, and tidies up after one that was finished.
     pub async fn settle(
         &self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         choices: &ImportChoices,
         only_checks: bool,
     ) -> anyhow::Result<ImportState> {
@@ -107,7 +114,8 @@ impl ImportSource<'_> {
                     || state.importing.contains_key(&copy) => {}
                 () if !is_open && existing.contains(&copy) => {
                     if !only_checks {
-                        control.run(&(self.drop_slot(&copy) + &self.drop_role(&copy))).await?;
+                        control.run(&self.drop_slot(&copy)).await?;
+                        self.drop_role(control, &copy).await?;
                     }
                     state.moved.push(source);
                 }
@@ -120,7 +128,7 @@ impl ImportSource<'_> {
 
     /// The source is opened only once the cluster has confirmed that the copy cannot be. No other import cuts over
     /// while this one has its slot.
-    pub async fn roll_back(&self, control: &mut PsqlSession, copy: &str, source: &str) -> anyhow::Result<()> {
+    pub async fn roll_back(&self, control: &DriverSession, copy: &str, source: &str) -> anyhow::Result<()> {
         self.server.ask(&format!("CANCEL CUTOVER {}", self.server.qualified(copy))).await?;
         let is_closed = format!(
             "SELECT to_jsonb(NOT datallowconn AND '{}' IN (SELECT slot_name FROM pg_replication_slots)) FROM pg_database WHERE datname = {};",
@@ -135,7 +143,7 @@ impl ImportSource<'_> {
     }
 
     /// The subscriber connects again each second, so it may have to be ended more than once.
-    pub fn drop_slot(&self, copy: &str) -> String {
+    fn drop_slot(&self, copy: &str) -> String {
         let slot = format!("FROM pg_replication_slots WHERE slot_name = '{}'", self.name_for(copy));
         format!(
             "DO $$ BEGIN FOR attempt IN 1..500 LOOP BEGIN PERFORM pg_drop_replication_slot(slot_name) {slot}; RETURN; \
@@ -145,38 +153,42 @@ impl ImportSource<'_> {
     }
 
     /// For a session in the database itself.
-    pub fn drop_publication(&self, copy: &str) -> String {
+    pub async fn drop_publication(&self, session: &DriverSession, copy: &str) -> anyhow::Result<()> {
         let name = self.name_for(copy);
-        format!(
-            "{}SELECT 'DROP PUBLICATION {name}' FROM pg_publication WHERE pubname = '{name}' \\gexec\n",
-            self.drop_slot(copy)
-        )
+        session.run(&self.drop_slot(copy)).await?;
+        let exists = format!("SELECT to_jsonb('{name}' IN (SELECT pubname FROM pg_publication))");
+        if session.row(&exists).await? {
+            session.run(&format!("{BEGIN_WITHOUT_TRIGGERS} DROP PUBLICATION {name}; COMMIT")).await?;
+        }
+        Ok(())
     }
 
-    pub fn drop_role(&self, copy: &str) -> String {
+    pub async fn drop_role(&self, control: &DriverSession, copy: &str) -> anyhow::Result<()> {
         let name = self.name_for(copy);
-        format!(
+        let statements = format!(
             "SELECT format('REVOKE CONNECT ON DATABASE %I FROM {name}', datname) FROM pg_database, aclexplode(datacl) \
-             WHERE grantee = to_regrole('{name}') \\gexec\n\
-             SELECT 'DROP ROLE {name}' FROM pg_roles WHERE rolname = '{name}' \\gexec\n"
-        )
+             WHERE grantee = to_regrole('{name}'); SELECT 'DROP ROLE {name}' FROM pg_roles WHERE rolname = '{name}'"
+        );
+        control.run_generated(&statements).await
     }
 
     /// Removes all of one database's import from its source, which is open.
-    pub async fn clean(&self, control: &mut PsqlSession, copy: &str, source: &str) -> anyhow::Result<()> {
-        self.programs.execute(&self.login.to(source), &self.drop_publication(copy)).await?;
-        control.run(&self.drop_role(copy)).await.map(drop)
+    pub async fn clean(&self, control: &DriverSession, copy: &str, source: &str) -> anyhow::Result<()> {
+        let inside = DriverSession::open(&self.login.to(source)).await?;
+        self.drop_publication(&inside, copy).await?;
+        inside.close().await;
+        self.drop_role(control, copy).await
     }
 
     /// The source comes first, since only the copy tells a later command that there is something to remove.
-    pub async fn discard(&self, control: &mut PsqlSession, copy: &str, source: &str) -> anyhow::Result<()> {
+    pub async fn discard(&self, control: &DriverSession, copy: &str, source: &str) -> anyhow::Result<()> {
         self.clean(control, copy, source).await?;
         let is_switching = self.restore_logical(copy).await?;
         self.server.operate(&format!("DROP DATABASE {} PURGE", self.server.qualified(copy))).await?;
         if is_switching { self.restore_unlogged(source).await } else { Ok(()) }
     }
 
-    pub async fn abort(&self, control: &mut PsqlSession, state: &ImportState) -> anyhow::Result<()> {
+    pub async fn abort(&self, control: &DriverSession, state: &ImportState) -> anyhow::Result<()> {
         for (copy, source) in &state.importing {
             self.discard(control, copy, source).await.with_context(|| format!("database {copy}"))?;
         }

@@ -1,36 +1,84 @@
 //! Creates a database's copy, fills it, and subscribes it to its source.
 
 use super::link::record_definitions;
+use super::source::BEGIN_WITHOUT_TRIGGERS;
 use super::switchovers::RESTARTS_LIMIT;
 use super::{OnlineImport, POLL};
-use crate::cli::migrate::compare::{PLAIN_OUTPUT, RELATIONS, omitted_relations};
+use crate::cli::migrate::compare::{RELATIONS, omitted_relations};
+use crate::cli::migrate::login::ServerLogin;
 use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::LongStep;
+use crate::cli::migrate::rows::PLAIN_OUTPUT;
 use crate::cli::migrate::scripts;
-use crate::cli::migrate::session::PsqlSession;
+use crate::cli::migrate::session::DriverSession;
 use crate::cli::output::say;
 use anyhow::{Context, anyhow};
+use futures::StreamExt;
 use quorate_admin::language::quote;
 use quorate_model::imports::SUBSCRIPTION;
 use quorate_proxy::sql::server::{identifier, literal};
+use quorate_transport::certificate::fingerprint;
 use std::time::Instant;
+
+/// `ending` is `COMMIT`, or `ROLLBACK` to try the connection.
+async fn subscribe(target: &ServerLogin, url: &str, name: &str, ending: &str) -> anyhow::Result<()> {
+    const BEGIN: &str = "BEGIN; SET LOCAL session_replication_role = replica; SET LOCAL client_min_messages = error; \
+        CREATE TEMPORARY TABLE source (url text) ON COMMIT DROP";
+    let session = DriverSession::open(target).await?;
+    session.run(BEGIN).await?;
+    // A statement's text may be logged, and the data of a COPY is not.
+    let row = bytes::Bytes::from(format!("{url}\n"));
+    session.copy_in("COPY pg_temp.source FROM STDIN", futures::stream::iter([Ok(row)]).boxed_local()).await?;
+    session
+        .run(&format!("SELECT information_schema.quorate_subscribe(url, '{name}') FROM pg_temp.source"))
+        .await?;
+    session.run(ending).await?;
+    session.close().await;
+    Ok(())
+}
+
+/// The restore runs the tenant's functions as the admin login, and they must not subscribe the copy to anything.
+async fn pin_source(target: &ServerLogin, url: &str) -> anyhow::Result<()> {
+    const FUNCTION: &str = "information_schema.quorate_pin_source";
+    let hash = quorate_config::hex(fingerprint(url.as_bytes()));
+    // A node of release 0.9 does not install the function.
+    let call = format!("SELECT 'SELECT {FUNCTION}(''{hash}'')' WHERE to_regproc('{FUNCTION}') IS NOT NULL");
+    target.run_generated(&call).await
+}
+
+async fn publish(source: &ServerLogin, name: &str, database: &PlannedDatabase) -> anyhow::Result<()> {
+    let session = DriverSession::open(source).await?;
+    session.run(&format!("{PLAIN_OUTPUT}SET lock_timeout = '120s'")).await?;
+    session.run(&format!("{BEGIN_WITHOUT_TRIGGERS} CREATE PUBLICATION {name}")).await?;
+    record_definitions(&session, name, database).await?;
+    let omitted = String::from_iter(omitted_relations(database).iter().map(|oid| format!(",{oid}")));
+    let additions = format!(
+        "SELECT 'ALTER PUBLICATION {name} ADD TABLE ONLY ' || name FROM ({RELATIONS}) relations \
+         WHERE has_key AND oid <> ALL ('{{0{omitted}}}')"
+    );
+    session.run_generated(&additions).await?;
+    session.run("COMMIT").await?;
+    session.close().await;
+    Ok(())
+}
 
 impl OnlineImport<'_> {
     /// Does nothing if the copy follows already.
     pub(super) async fn start(
         &self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         database: &PlannedDatabase,
     ) -> anyhow::Result<()> {
-        let (origin, programs) = (&self.origin, self.origin.programs);
+        let origin = &self.origin;
         let (copy, source_name, name) =
             (&database.name, &database.source.name, origin.name_for(&database.name));
         let (source, target) = (origin.login.to(source_name), self.copier.target.to(copy));
         if origin.imports().await?.contains_key(copy) {
+            // The daemon enables the subscription once its password would survive a failover.
             let follows = format!(
-                "SELECT to_jsonb(EXISTS (SELECT FROM pg_subscription WHERE subname = '{SUBSCRIPTION}'))"
+                "SELECT to_jsonb(EXISTS (SELECT FROM pg_subscription WHERE subname = '{SUBSCRIPTION}' AND subenabled))"
             );
-            if programs.row(&target, &follows).await? {
+            if target.row(&follows).await? {
                 return Ok(());
             }
             say(&format!("{copy}: dropping the unfinished copy"));
@@ -44,15 +92,13 @@ impl OnlineImport<'_> {
         if origin.upgraded.is_some() {
             self.make_logical(source_name).await?;
         }
-        // A statement's text may be logged, and the data of a COPY is not.
-        let subscribe = format!(
-            "BEGIN; SET LOCAL session_replication_role = replica; CREATE TEMPORARY TABLE source (url text) ON COMMIT DROP; \
-             COPY pg_temp.source FROM STDIN;\n{}\n\\.\nSELECT information_schema.quorate_subscribe(url, '{name}') FROM pg_temp.source;",
-            self.connection_for(control, database).await?.replace('\\', "\\\\")
-        );
+        // The tenant can read the URL's hash, and must not guess a password from it.
+        let salt = quorate_config::hex(rand::random::<[u8; 16]>());
+        let url =
+            self.connection_for(control, database).await?.with("fallback_application_name", &salt).url();
+        pin_source(&target, &url).await?;
         // Before the long work. The publication does not exist yet, which is only a warning.
-        let probe = format!("SET client_min_messages = error; {subscribe} ROLLBACK;");
-        programs.execute(&target, &probe).await.map_err(|error| {
+        subscribe(&target, &url, &name, "ROLLBACK").await.map_err(|error| {
             let hint = match origin.upgraded {
                 Some(_) => "the server must admit passwords from the nodes' own addresses; see its allow and client_auth",
                 None => "have pg_hba.conf admit that role from all nodes, or give --source-for-nodes; --abort gives up",
@@ -60,26 +106,16 @@ impl OnlineImport<'_> {
             anyhow!("the nodes cannot follow the source: {error:#}; hint: {hint}")
         })?;
 
-        let omitted = String::from_iter(omitted_relations(database).iter().map(|oid| format!(",{oid}")));
-        let record = record_definitions(&name, database);
-        let publish = format!(
-            "{PLAIN_OUTPUT}SET lock_timeout = '120s'; BEGIN; CREATE PUBLICATION {name}; {record}\
-             SELECT 'ALTER PUBLICATION {name} ADD TABLE ONLY ' || name FROM ({RELATIONS}) relations \
-             WHERE has_key AND oid <> ALL ('{{0{omitted}}}') \\gexec\nCOMMIT;"
-        );
-        programs.execute(&source, &publish).await?;
+        publish(&source, &name, database).await?;
         say(&format!("{copy}: creating its slot, which waits for the source's open transactions"));
-        let mut exporter = PsqlSession::open(programs, &source.with("replication", "database")).await?;
-        let slot = exporter
-            .run(&format!("CREATE_REPLICATION_SLOT {name} LOGICAL pgoutput EXPORT_SNAPSHOT;"))
-            .await?;
-        let snapshot =
-            slot.first().and_then(|row| row.split('|').nth(2)).context("the slot has no snapshot")?;
-        self.copier.dump(database, Some(snapshot)).await?;
-        drop(exporter);
+        let exporter = DriverSession::open(&source.with("replication", "database")).await?;
+        let create = format!("CREATE_REPLICATION_SLOT {name} LOGICAL pgoutput EXPORT_SNAPSHOT");
+        let snapshot = exporter.column(&create, 2).await?.pop().context("the slot has no snapshot")?;
+        self.copier.dump(database, Some(&snapshot)).await?;
+        exporter.close().await;
         self.copier.load(database, copy).await?;
-        programs.execute(&target, &scripts::properties(database, copy)).await?;
-        programs.execute(&target, &format!("{subscribe} COMMIT;")).await
+        target.run_script(&scripts::properties(database, copy)).await?;
+        subscribe(&target, &url, &name, "COMMIT").await
     }
 
     async fn create(&self, database: &PlannedDatabase) -> anyhow::Result<()> {
@@ -100,11 +136,11 @@ impl OnlineImport<'_> {
             .await?;
         let (name, owner) = (identifier(&database.name), &source.owner);
         let give = format!(
-            "SELECT {} WHERE current_user <> {} \\gexec",
+            "SELECT {} WHERE current_user <> {}",
             literal(&format!("ALTER DATABASE {name} OWNER TO {}", identifier(owner))),
             literal(owner)
         );
-        self.origin.programs.execute(&self.copier.target.to(&database.name), &give).await
+        self.copier.target.to(&database.name).run_generated(&give).await
     }
 
     /// The admin login publishes the tables, for which it must act for their owners.
@@ -115,7 +151,7 @@ impl OnlineImport<'_> {
         let mut step =
             LongStep::begin(format!("{name}: turning logical replication on, by restarts and a switchover"));
         let began = Instant::now();
-        while !origin.programs.row(&source, IS_READY).await? {
+        while !source.row::<bool>(IS_READY).await? {
             anyhow::ensure!(
                 began.elapsed() < RESTARTS_LIMIT,
                 "its replicas have not restarted with wal_level = logical; hint: see SHOW PARAMETERS, and repeat the command"
@@ -131,15 +167,15 @@ impl OnlineImport<'_> {
         let act_for = format!(
             "SELECT information_schema.quorate_act_for(pg_get_userbyid(owner)) FROM ({RELATIONS}) relations GROUP BY owner;"
         );
-        origin.programs.execute(&source, &act_for).await
+        source.run(&act_for).await
     }
 
     /// The subscription's password stays in the copy's backups, so it is that of a role which is dropped at the end.
     async fn connection_for(
         &self,
-        control: &mut PsqlSession,
+        control: &DriverSession,
         database: &PlannedDatabase,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<ServerLogin> {
         let (origin, source_name) = (&self.origin, &database.source.name);
         let (role, password) =
             (origin.name_for(&database.name), quorate_config::hex(rand::random::<[u8; 16]>()));
@@ -149,13 +185,13 @@ impl OnlineImport<'_> {
              ALTER ROLE {role} SET wal_sender_timeout = '40s';",
             quorate_proxy::scram::verifier(&password)
         );
-        let typed_user = control.run("\\echo :USER").await?.pop().unwrap_or_default();
+        let typed_user = origin.login.settings()?.get("user").unwrap_or_default().to_owned();
         let login = self.for_nodes.to(source_name).with("connect_timeout", "10");
-        if let Err(error) = origin.programs.execute(origin.login, &create).await {
+        if let Err(error) = origin.login.run(&create).await {
             let own = origin
                 .login
-                .password
-                .clone()
+                .password()
+                .map(str::to_owned)
                 .or(std::env::var("PGPASSWORD").ok())
                 .filter(|_| origin.upgraded.is_none());
             let own = own.ok_or_else(|| {
@@ -166,13 +202,13 @@ impl OnlineImport<'_> {
             say(
                 "warning: this login cannot create a role for the import, so its own password goes into the backups; change it afterwards",
             );
-            return Ok(login.with("user", &typed_user).with("password", &own).url());
+            return Ok(login.with("user", &typed_user).with("password", &own));
         }
         let grant = format!(
             "SELECT format('GRANT CONNECT ON DATABASE %I TO {role}', current_database()) \
-             WHERE NOT has_database_privilege('{role}', current_database(), 'CONNECT') \\gexec"
+             WHERE NOT has_database_privilege('{role}', current_database(), 'CONNECT')"
         );
-        origin.programs.execute(&origin.login.to(source_name), &grant).await?;
+        origin.login.to(source_name).run_generated(&grant).await?;
         // As in app@acme, where the source is Quorate.
         let session_user: String = control.row("SELECT to_jsonb(session_user);").await?;
         let of_server = format!("@{}", origin.server.name);
@@ -181,6 +217,6 @@ impl OnlineImport<'_> {
         } else {
             typed_user.strip_prefix(&session_user).unwrap_or_default()
         };
-        Ok(login.with("user", &format!("{role}{suffix}")).with("password", &password).url())
+        Ok(login.with("user", &format!("{role}{suffix}")).with("password", &password))
     }
 }

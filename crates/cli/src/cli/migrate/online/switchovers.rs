@@ -25,7 +25,7 @@ impl ImportSource<'_> {
 
     pub(super) async fn runs_logical(&self, database: &str) -> anyhow::Result<bool> {
         let query = "SELECT to_jsonb(current_setting('wal_level') = 'logical')";
-        self.programs.row(&self.login.to(database), query).await
+        self.login.to(database).row(query).await
     }
 
     async fn needs_switchover(&self, database: &str, is_logical: bool) -> anyhow::Result<bool> {
@@ -109,7 +109,7 @@ impl ImportSource<'_> {
         // A parameter that the cutover removes is listed only once a replica has reloaded, so the primary is asked first.
         let query =
             format!("SELECT to_jsonb(current_setting('{RETRY_INTERVAL}') = '{IMPORT_RETRY_INTERVAL}')");
-        let has_import_parameters: bool = self.programs.row(&self.login.to(database), &query).await?;
+        let has_import_parameters: bool = self.login.to(database).row(&query).await?;
         let mut rows = self.server.own_rows("SHOW PARAMETERS").await?;
         rows.retain(|row| row.text("database") == database);
         if let Some(row) = rows.iter().find(|row| row.text("state") == "pending") {

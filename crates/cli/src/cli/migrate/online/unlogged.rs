@@ -5,6 +5,7 @@
 
 use super::ImportSource;
 use crate::cli::migrate::findings::some_of;
+use crate::cli::migrate::session::SqlScript;
 use crate::cli::output::{printable, say};
 use anyhow::{anyhow, bail};
 use quorate_proxy::sql::server::literal;
@@ -56,7 +57,7 @@ fn tables_in_order(relations: &[UnloggedRelation]) -> anyhow::Result<Vec<&Unlogg
     Ok(ordered)
 }
 
-fn script_to_log(relations: &[UnloggedRelation]) -> anyhow::Result<String> {
+fn script_to_log(relations: &[UnloggedRelation]) -> anyhow::Result<SqlScript> {
     let foreign = names(relations.iter().filter(|relation| relation.is_of_superuser));
     if !foreign.is_empty() {
         bail!("only a superuser can alter {foreign}");
@@ -65,35 +66,35 @@ fn script_to_log(relations: &[UnloggedRelation]) -> anyhow::Result<String> {
     if !keyless.is_empty() {
         bail!("a publication would make updates of {keyless} fail for lack of a primary key");
     }
-    let mut script = String::new();
+    let mut script = SqlScript::default();
     for owner in BTreeSet::from_iter(relations.iter().map(|relation| &relation.owner)) {
-        script += &format!("SELECT information_schema.quorate_act_for({});\n", literal(owner));
+        script.push(format!("SELECT information_schema.quorate_act_for({})", literal(owner)));
     }
     for table in tables_in_order(relations)?.into_iter().filter(|table| table.is_unlogged) {
-        script += &format!("{BEGIN} ALTER TABLE {} SET LOGGED; COMMIT;\n", table.name);
+        script.push(format!("{BEGIN} ALTER TABLE {} SET LOGGED; COMMIT", table.name));
     }
     for UnloggedRelation { name, sequence_cache, .. } in relations {
         // After SET LOGGED alone, a sequence gives out up to 32 values without WAL, which a standby would repeat.
         if let Some(cache) = sequence_cache {
-            script += &format!(
-                "{BEGIN} ALTER SEQUENCE {name} SET LOGGED; ALTER SEQUENCE {name} CACHE {cache}; COMMIT;\n"
-            );
+            script.push(format!(
+                "{BEGIN} ALTER SEQUENCE {name} SET LOGGED; ALTER SEQUENCE {name} CACHE {cache}; COMMIT"
+            ));
         }
     }
     Ok(script)
 }
 
-fn script_to_unlog(relations: &[UnloggedRelation]) -> anyhow::Result<String> {
-    let mut script = String::new();
+fn script_to_unlog(relations: &[UnloggedRelation]) -> anyhow::Result<SqlScript> {
+    let mut script = SqlScript::default();
     for table in tables_in_order(relations)?.into_iter().rev().filter(|table| !table.is_unlogged) {
-        script += &format!("{BEGIN} ALTER TABLE {} SET UNLOGGED; COMMIT;\n", table.name);
+        script.push(format!("{BEGIN} ALTER TABLE {} SET UNLOGGED; COMMIT", table.name));
     }
     for UnloggedRelation { name, sequence_cache, is_unlogged, was_unlogged, .. } in relations {
         if let Some(cache) = sequence_cache.filter(|_| !(*is_unlogged && *was_unlogged)) {
             let persistence = if *was_unlogged { "UNLOGGED" } else { "LOGGED" };
-            script += &format!(
-                "{BEGIN} ALTER SEQUENCE {name} SET {persistence}; ALTER SEQUENCE {name} CACHE {cache}; COMMIT;\n"
-            );
+            script.push(format!(
+                "{BEGIN} ALTER SEQUENCE {name} SET {persistence}; ALTER SEQUENCE {name} CACHE {cache}; COMMIT"
+            ));
         }
     }
     Ok(script)
@@ -115,7 +116,7 @@ impl ImportSource<'_> {
             self.record_name(),
             include_str!("unlogged.sql")
         );
-        self.programs.rows(&self.login.to(database), &query, drop).await
+        self.login.to(database).rows(&query).await
     }
 
     /// Returns the names of the unlogged relations, or as the inner error why they cannot be made logged.
@@ -129,7 +130,7 @@ impl ImportSource<'_> {
         let record = self.record_name();
         let query =
             format!("SELECT to_jsonb(EXISTS (SELECT FROM pg_publication WHERE pubname = '{record}'))");
-        self.programs.row(&self.login.to(database), &query).await
+        self.login.to(database).row(&query).await
     }
 
     /// Like [`Self::make_logged`], but does nothing unless a relation is unlogged now.
@@ -150,10 +151,15 @@ impl ImportSource<'_> {
         let original = BTreeMap::from_iter(relations.iter().map(|one| (one.oid, one.was_unlogged)));
         let script = format!(
             "{BEGIN} DROP PUBLICATION IF EXISTS {record}; CREATE PUBLICATION {record}; \
-             COMMENT ON PUBLICATION {record} IS {}; COMMIT;\n{changes}",
+             COMMENT ON PUBLICATION {record} IS {}; COMMIT",
             literal(&serde_json::to_string(&original)?)
         );
-        self.programs.execute(&self.login.to(database), &script).await.map_err(|error| {
+        let login = self.login.to(database);
+        let change = async {
+            login.run(&script).await?;
+            login.run_script(&changes).await
+        };
+        change.await.map_err(|error| {
             anyhow!("{}; hint: repeat the command when no long transaction uses them", cannot_keep(&error))
         })
     }
@@ -164,9 +170,9 @@ impl ImportSource<'_> {
         let record = self.record_name();
         say(&format!("{database}: making its unlogged tables unlogged again"));
         let restore = async {
-            let script =
-                format!("{}{BEGIN} DROP PUBLICATION {record}; COMMIT;", script_to_unlog(&relations)?);
-            self.programs.execute(&self.login.to(database), &script).await
+            let mut script = script_to_unlog(&relations)?;
+            script.push(format!("{BEGIN} DROP PUBLICATION {record}; COMMIT"));
+            self.login.to(database).run_script(&script).await
         };
         restore.await.map_err(|error| {
             anyhow!(

@@ -4,9 +4,10 @@
 
 use super::OnlineImport;
 use super::link::DatabaseLink;
-use crate::cli::migrate::compare::{Comparison, differences};
+use crate::cli::migrate::compare::Comparison;
+use crate::cli::migrate::connection::ServerRefusal;
 use crate::cli::migrate::programs::LongStep;
-use crate::cli::migrate::session::PsqlSession;
+use crate::cli::migrate::session::DriverSession;
 use anyhow::bail;
 use std::time::Duration;
 
@@ -19,47 +20,37 @@ const SHORT_ATTEMPTS: u32 = 3;
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
 const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT WHERE false;";
 
-pub async fn verify(import: &OnlineImport<'_>, link: &mut DatabaseLink<'_>) -> anyhow::Result<Comparison> {
-    let mut locker =
-        PsqlSession::open(import.origin.programs, &import.origin.login.to(&link.database.source.name))
-            .await?;
+pub async fn verify(import: &OnlineImport<'_>, link: &DatabaseLink<'_>) -> anyhow::Result<Comparison> {
+    let locker = DriverSession::open(&import.origin.login.to(&link.database.source.name)).await?;
     let published = link.relations.iter().filter(|relation| relation.is_published);
-    let tables = Vec::from_iter(published.map(|table| (table.name.clone(), table.checksum.clone())));
-    let (mut step, mut all) =
-        (LongStep::begin(format!("{}: verifying", link.database.name)), Comparison::default());
-    for (done, (table, checksum)) in tables.iter().enumerate() {
-        take_snapshots(&mut locker, link, table).await?;
-        let script = format!("{checksum}; COMMIT;");
-        let mut reading = std::pin::pin!(link.read_both(&script));
-        let (wanted, found) = loop {
-            step.show(tables.len() - done, &format!(", {table}"));
-            if let Ok(read) = tokio::time::timeout(super::POLL, &mut reading).await {
-                break read?;
-            }
-        };
-        let comparison = differences(wanted, found, &Default::default());
-        all.rows += comparison.rows;
-        all.differences.extend(comparison.differences);
+    let tables = Vec::from_iter(published.map(|table| &table.stored));
+    let mut step = LongStep::begin(format!("{}: verifying", link.database.name));
+    let mut comparison = Comparison::default();
+    for (done, table) in tables.iter().enumerate() {
+        take_snapshots(&locker, link, &table.name).await?;
+        let sums = link.read_both(async |side| table.sum(side, "").await);
+        let (wanted, found) = step.during(tables.len() - done, &format!(", {}", table.name), sums).await?;
+        tokio::try_join!(link.source.run("COMMIT"), link.target.run("COMMIT"))?;
+        comparison.add(&table.label, wanted, found);
     }
-    Ok(all)
+    locker.close().await;
+    Ok(comparison)
 }
 
-async fn take_snapshots(
-    locker: &mut PsqlSession,
-    link: &mut DatabaseLink<'_>,
-    table: &str,
-) -> anyhow::Result<()> {
+async fn take_snapshots(locker: &DriverSession, link: &DatabaseLink<'_>, table: &str) -> anyhow::Result<()> {
     for attempt in 0..ATTEMPTS {
         let wait_ms = LOCK_WAITS_MS[usize::from(attempt >= SHORT_ATTEMPTS)];
         let lock = format!(
-            "BEGIN; SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{LOCK_LIMIT}';\n\\set ON_ERROR_STOP off\nLOCK ONLY {table} IN SHARE MODE;\n\
-             \\set ON_ERROR_STOP on\n\\echo :SQLSTATE"
+            "BEGIN; SET LOCAL lock_timeout = {wait_ms}; SET LOCAL idle_in_transaction_session_timeout = '{LOCK_LIMIT}'; \
+             LOCK ONLY {table} IN SHARE MODE"
         );
-        let is_still = match locker.run(&lock).await?.pop().unwrap_or_default().as_str() {
-            "00000" => link.follows_within(CATCH_UP_LIMIT).await?,
-            // A timeout, or a deadlock.
-            "55P03" | "40P01" => false,
-            code => bail!("{table} cannot be locked at the source (SQLSTATE {code})"),
+        let is_still = match locker.run(&lock).await {
+            Ok(()) => link.follows_within(CATCH_UP_LIMIT).await?,
+            Err(error) => match error.downcast_ref::<ServerRefusal>().map(|refusal| refusal.code.as_str()) {
+                // A timeout, or a deadlock.
+                Some("55P03" | "40P01") => false,
+                _ => bail!("{table} cannot be locked at the source: {error:#}"),
+            },
         };
         if is_still {
             tokio::try_join!(link.source.run(SNAPSHOT), link.target.run(SNAPSHOT))?;
