@@ -5,6 +5,7 @@
 
 use crate::context::Equipment;
 use crate::errors::from_driver;
+use crate::import_password::{HANDOVER_FILE, PASSWORD_FILE};
 use crate::roles::{ROLE_LENDER, foreign_role};
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::SqlError;
@@ -129,6 +130,8 @@ fn fill_in(script: &str, admin: &str, equipment: &Equipment) -> String {
         ("{is_importing}", is_importing.to_string()),
         ("{subscription}", SUBSCRIPTION.to_owned()),
         ("{subscriber}", SUBSCRIBER.to_owned()),
+        ("{handover_file}", HANDOVER_FILE.to_owned()),
+        ("{password_file}", PASSWORD_FILE.to_owned()),
         ("{edition}", label(EDITION, equipment)),
         ("{grants_edition}", label(GRANTS_EDITION, equipment)),
         ("{lender}", ROLE_LENDER.to_owned()),

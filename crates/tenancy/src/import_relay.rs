@@ -5,13 +5,14 @@
 
 use crate::context::Tenancy;
 use crate::errors::from_driver;
+use crate::import_password::{self, PASSWORD_FILE, UNRECORDED};
 use crate::sync::connect;
 use futures::StreamExt;
 use futures::stream::{FuturesUnordered, select_all, unfold};
 use parking_lot::Mutex;
 use postgres_protocol::escape::escape_literal;
 use quorate_model::imports::{IMPORT_STATE, STALLED, SUBSCRIPTION};
-use quorate_model::{Command, DatabaseId, SqlError};
+use quorate_model::{Command, DatabaseId, Feature, SqlError};
 use quorate_proxy::GateConnection;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -117,6 +118,9 @@ async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) ->
     };
     state.lock().has_subscription = true;
     let url = url.split(OWN_PART).next().unwrap_or_default();
+    let may_hide_password = || tenancy.map().supports(Feature::AccessControl);
+    let hides_password = may_hide_password();
+    let url = &import_password::worker_url(&session.client, url, hides_password).await?;
     let (sources, mut listeners, mut ports) = (addresses(url), Vec::new(), Vec::new());
     let unavailable = |error: io::Error| SqlError::unavailable(error.to_string());
     // A new primary's worker first tries the former one's port, which another import's relay must not answer.
@@ -129,22 +133,22 @@ async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) ->
         })));
     }
     let hosts = vec![own.to_string(); ports.len()].join(",");
-    let relayed = escape_literal(&format!("{url}{OWN_PART}&hostaddr={hosts}&port={}", ports.join(",")));
+    let relayed = escape_literal(&format!(
+        "{url}{OWN_PART}&passfile={PASSWORD_FILE}&hostaddr={hosts}&port={}",
+        ports.join(",")
+    ));
     let redirect = format!(
         "SET session_replication_role = replica; ALTER SUBSCRIPTION {SUBSCRIPTION} CONNECTION {relayed}; \
          ALTER SUBSCRIPTION {SUBSCRIPTION} ENABLE"
     );
     let (_, inside) = connect(tenancy, id, Some(&name), None).await?;
-    // The URL has a password.
-    let unlogged = "SET log_statement = none; SET log_min_duration_statement = -1; SET log_min_duration_sample = -1; \
-        SET log_transaction_sample_rate = 0; SET log_min_error_statement = panic";
-    for statements in [unlogged, &redirect] {
+    for statements in [UNRECORDED, &redirect] {
         inside.client.batch_execute(statements).await.map_err(from_driver)?;
     }
     drop(inside);
 
     let (mut arrivals, mut open) = (select_all(listeners), FuturesUnordered::new());
-    while !session.client.is_closed() && !session.was_cut_short() {
+    while !session.client.is_closed() && !session.was_cut_short() && hides_password == may_hide_password() {
         tokio::select! {
             Some((at, worker)) = arrivals.next(), if open.len() < MAX_CONNECTIONS => {
                 open.push(carry(worker.map_err(unavailable)?.0, &sources[at..], &session, state));

@@ -17,6 +17,7 @@ mod errors;
 mod forwarding;
 mod grants;
 mod helper_functions;
+mod import_password;
 mod import_relay;
 mod listing;
 mod passwords;

@@ -108,6 +108,9 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         facts.insert(NEEDS.to_owned(), Vec::from_iter(all).join(","));
         facts.extend([HAS_HELPERS.entry(true)]);
     }
+    if !is_equipped && !signature.equipment.is_importing {
+        crate::import_password::forget(&session.client).await?;
+    }
     let has_siblings = map.databases_of(database.server).nth(1).is_some();
     outcome.warnings.extend(listing::list(tenancy, &session.client, database, admin).await?);
     if has_siblings {
