@@ -2,6 +2,8 @@
 
 mod interrupt;
 mod online;
+mod rights;
+mod sources;
 mod upgrades;
 
 use anyhow::{Context, ensure};

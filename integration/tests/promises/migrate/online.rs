@@ -1,7 +1,7 @@
 //! An import under the ledger loses nothing, whatever is killed, and never are both sides writable.
 
 use super::interrupt::{self, KillsPerVictim, Victim};
-use super::{CONTENTS, EXPECTED, filled_source, plain, psql, quorate, says, socket_url};
+use super::{CONTENTS, EXPECTED, filled_source, plain, psql, quorate, rights, says, socket_url};
 use crate::applications::expect;
 use crate::coordinator_loss::GAP_LIMIT;
 use anyhow::{Context, ensure};
@@ -58,6 +58,7 @@ fn an_import_follows_through_a_failover_and_cuts_over() {
         let queue = "BEGIN; CREATE EXTENSION tcn; CREATE TABLE queue AS SELECT 1 AS job; \
             ALTER EXTENSION tcn ADD TABLE queue; COMMIT;";
         psql(&socket_url(&source, "postgres", "app"), queue).await?;
+        rights::plant(&source).await?;
         let ledger = ledger_on(&[source.endpoint()]).await?;
         says(&quorate(cluster, &import).await?, &["have not arrived: public.queue: missing"])?;
         let import = format!("{import} --skip-extension-data tcn");
@@ -66,6 +67,7 @@ fn an_import_follows_through_a_failover_and_cuts_over() {
             &["lack a key are copied: public.keyless", "follow it until"],
         )?;
         expect_sqlstate(copy.connect().await, "55000", "a login before the cutover")?;
+        rights::the_subscriber_is_confined(cluster).await?;
 
         interrupt::kill_primary(cluster, &["acme.app"]).await?;
         ledger.progress(100, GAP_LIMIT).await?;
@@ -88,6 +90,7 @@ fn an_import_follows_through_a_failover_and_cuts_over() {
         ensure!(admin.rows("SHOW IMPORTS").await?.is_empty());
         says(&quorate(cluster, &format!("{import} --abort")).await?, &["the cutover of app has happened"])?;
         source.sql("postgres", "ALTER DATABASE app ALLOW_CONNECTIONS true")?;
+        rights::only_the_owner_ran_its_function(&source)?;
         nothing_is_left(&source, "app")
     });
 }
