@@ -4,7 +4,7 @@ use crate::event::{AuditEvent, AuditId, AuditKind, AuditLine};
 use std::collections::BTreeMap;
 
 const MAX_WAITING_BYTES_OF_KIND: usize = 8 << 20;
-/// So many different events of a kind are counted in one period.
+/// The most different events of a kind that are counted in one period.
 pub const MAX_COUNTED: usize = 100;
 const MAX_COUNTED_BYTES: usize = 4 << 10;
 

@@ -130,7 +130,9 @@ async fn log_in(
         facts.application = format!("granted to {operator}").into();
         let (session, client) = (facts.id, facts.client.map(|client| client.to_string()));
         tracing::warn!(database = %target.database, session, operator, client, "a superuser session begins");
-        relay.audit = shared.audit_session(operator, &facts).await;
+    }
+    if let Some(grant) = &grant {
+        relay.audit = shared.audit_session(&grant.owner, &facts).await;
     }
     // In an emergency the tenant's limits may be used up, and no server has the id 0.
     let account = if operator.is_some() { Default::default() } else { target.server };

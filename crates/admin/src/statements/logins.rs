@@ -1,7 +1,7 @@
 //! `GRANT LOGIN` and `REVOKE LOGIN`: an operator acts as a server's admin login, as `quorate import` and `export` do.
 
 use super::{StatementSpec, revocation, sessions};
-use crate::language::cursor::TokenCursor;
+use crate::language::cursor::{Exposure, TokenCursor};
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -37,7 +37,13 @@ pub const REVOKE: StatementSpec = StatementSpec {
     syntax: "REVOKE LOGIN 'user'",
     help: "ends a grant of `GRANT LOGIN` or `GRANT SUPERUSER`, and its sessions. `SHOW CREDENTIALS` has the names",
     example: "REVOKE LOGIN 'granted-4be1a09c77d2e013'",
-    parse: |cursor| Ok(Arc::new(RevokeLogin(cursor.text("the user name, in quotes")?))),
+    parse: |cursor| {
+        let at = cursor.at();
+        let user = cursor.text("the user name, in quotes")?;
+        // Somebody may give the grant's password instead.
+        cursor.classify(at, Exposure::IfAccepted);
+        Ok(Arc::new(RevokeLogin(user)))
+    },
 };
 
 const COLUMNS: &[Column] = &[

@@ -44,7 +44,8 @@ const LONGEST_WAIT_MS: u64 = 24 * 3_600_000;
 const PASSING_PHASE: Duration = Duration::from_secs(30);
 
 fn read_wait(cursor: &mut TokenCursor<'_>) -> Result<u64, SqlError> {
-    let (at, text) = (cursor.at(), cursor.public_text("a time in quotes, such as '10min'")?);
+    let at = cursor.at();
+    let text = cursor.public_text("a time in quotes, such as '10min'")?;
     let invalid = || {
         SqlError::invalid_value("WAIT takes a time of up to a day, with its unit")
             .at(at)

@@ -20,8 +20,8 @@ use std::path::PathBuf;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-/// Sessions and the audit trail show the text of tenants' statements, and the logs come as files.
-const UNREPORTED: [&str; 5] = ["SESSIONS", "AUDIT", "TOKENS", "LOG", "HELP"];
+/// Sessions show the text of tenants' statements, and the logs come as files.
+const UNREPORTED: [&str; 3] = ["SESSIONS", "LOG", "HELP"];
 const STATEMENTS_AT_ONCE: usize = 8;
 
 #[derive(Args)]
@@ -149,6 +149,8 @@ fn answers<'a>(
 
 async fn collect(client: &ClientArgs, report: &mut ReportFile) -> anyhow::Result<()> {
     let shown = STATEMENTS.iter().filter(|spec| !spec.help.is_empty()).filter_map(|spec| match spec.words {
+        // The role operator must suffice for a report, and credentials and the audit trail do not belong in one.
+        _ if spec.permission.role == OperatorRole::Admin => None,
         ["SHOW", word] if !UNREPORTED.contains(word) => Some(spec.words.join(" ")),
         _ => None,
     });

@@ -90,7 +90,8 @@ pub fn check_one_cluster<'a>(archives: impl Iterator<Item = &'a StoredArchive>) 
 }
 
 pub fn read_address(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
-    let (at, text) = (cursor.at(), cursor.public_text("the archive's address, in quotes")?);
+    let at = cursor.at();
+    let text = cursor.public_text("the archive's address, in quotes")?;
     text.parse::<StoreAddress>().map_err(|error| SqlError::invalid_value(error.to_string()).at(at))?;
     Ok(text.trim().to_owned())
 }
