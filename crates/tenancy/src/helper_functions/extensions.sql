@@ -1,5 +1,6 @@
--- An extension's script runs as the superuser, and could be led to call a tenant's function or operator. It therefore
--- runs in an empty schema of the same name that no other session can see, and its objects are moved afterwards.
+-- An extension's script runs as the superuser, and could be led to call a tenant's function or operator. So each schema
+-- in its search path is replaced by a stand-in of the same name, which has only the superuser's objects and which no other
+-- session can see. The objects are moved back afterwards.
 CREATE OR REPLACE FUNCTION {extension_function}(
     creates bool, extension name, place name, version text, cascades bool, caller name
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
@@ -15,7 +16,14 @@ DECLARE
     -- Its schema is one that no tenant has written to.
     is_direct bool := fixed IS NOT NULL AND (fixed = 'pg_catalog' OR tenants IS NULL);
     cubes oid := (SELECT extnamespace FROM pg_extension WHERE extname = 'cube' AND extension = 'earthdistance');
-    empty oid;
+    -- The extension and those that it requires, whose schemas are in the search path too.
+    involved name[] := ARRAY(
+        WITH RECURSIVE versions AS MATERIALIZED (SELECT name, requires FROM pg_available_extension_versions),
+        needed (name) AS (SELECT extension COLLATE "C" UNION SELECT unnest(requires) FROM versions JOIN needed USING (name))
+        SELECT name FROM needed);
+    originals pg_namespace[];
+    original pg_namespace;
+    stand_in oid;
     one record;
 BEGIN
     PERFORM information_schema.quorate_check_collation(extension);
@@ -30,10 +38,8 @@ BEGIN
             RAISE insufficient_privilege USING MESSAGE = format('permission denied to update extension "%s"', extension),
                 HINT = 'An operator can do it in a session from GRANT SUPERUSER.';
         END IF;
-        EXECUTE format('ALTER EXTENSION %I UPDATE', extension);
-        RETURN;
     ELSIF is_direct THEN
-        EXECUTE format('CREATE EXTENSION %I', extension);
+        NULL;
     ELSIF tenants IS NULL THEN
         RAISE invalid_schema_name USING MESSAGE =
             coalesce('schema "' || place || '" does not exist', 'no schema has been selected to create in');
@@ -41,29 +47,52 @@ BEGIN
         RAISE insufficient_privilege USING MESSAGE = format('permission denied for schema %s', place);
     ELSIF cubes <> tenants THEN
         RAISE feature_not_supported USING MESSAGE = 'extension "earthdistance" must be in the schema of "cube"';
+    ELSIF cubes IS NOT NULL AND EXISTS (
+        SELECT FROM pg_depend JOIN pg_extension e ON e.oid = refobjid, pg_roles r
+        WHERE deptype = 'e' AND extname = 'cube' AND NOT rolsuper AND (classid, objid, r.oid) IN (
+            SELECT tableoid, oid, proowner FROM pg_proc
+            UNION ALL SELECT tableoid, oid, oprowner FROM pg_operator
+            UNION ALL SELECT tableoid, oid, typowner FROM pg_type))
+    THEN
+        RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
     END IF;
 
-    IF NOT is_direct THEN
-        EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside"; CREATE SCHEMA %1$I', place);
-        empty := (SELECT oid FROM pg_namespace WHERE nspname = place);
-        IF cubes IS NOT NULL THEN
-            EXECUTE format('ALTER EXTENSION cube SET SCHEMA %I', place);
-            -- Its owner may have added something.
-            IF EXISTS (SELECT FROM pg_roles WHERE NOT rolsuper AND oid IN (
-                    SELECT proowner FROM pg_proc WHERE pronamespace = empty
-                    UNION ALL SELECT oprowner FROM pg_operator WHERE oprnamespace = empty
-                    UNION ALL SELECT typowner FROM pg_type WHERE typnamespace = empty)) THEN
-                RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
-            END IF;
-        END IF;
-        EXECUTE format('CREATE EXTENSION %I SCHEMA %I %s', extension, place, CASE WHEN cascades THEN 'CASCADE' END);
+    originals := ARRAY(SELECT n FROM pg_namespace n WHERE nspname <> 'pg_catalog' AND (creates AND oid = tenants
+        OR oid IN (SELECT extnamespace FROM pg_extension WHERE extname = ANY (involved))
+        OR cascades AND nspname IN (SELECT schema FROM pg_available_extension_versions WHERE name = ANY (involved))));
+    FOREACH original IN ARRAY originals LOOP
+        EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside %2$s"; CREATE SCHEMA %1$I', original.nspname, original.oid);
+        stand_in := quote_ident(original.nspname)::regnamespace;
+        UPDATE pg_extension SET extnamespace = stand_in WHERE extnamespace = original.oid AND extname = ANY (involved);
+        CONTINUE WHEN NOT FOUND;
+        FOR one IN SELECT attrelid::regclass AS catalog, a.attname, owners.attname AS owner_column
+            FROM pg_attribute a JOIN pg_attribute owners USING (attrelid) JOIN pg_class c ON c.oid = attrelid
+            WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'r'
+                AND a.attname LIKE '%namespace' AND owners.attname LIKE '%owner'
+        LOOP
+            EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2 AND %3$I = current_user::regrole',
+                one.catalog, one.attname, one.owner_column) USING stand_in, original.oid;
+        END LOOP;
+    END LOOP;
+    EXECUTE format(CASE WHEN creates IS NOT TRUE THEN 'ALTER EXTENSION %I UPDATE' WHEN is_direct THEN 'CREATE EXTENSION %I'
+        ELSE 'CREATE EXTENSION %I SCHEMA %I %s' END, extension, place, CASE WHEN cascades THEN 'CASCADE' END);
+    -- A required extension that is newer than the transaction's snapshot has had no stand-in.
+    IF EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_extension'::regclass AND refclassid = classid
+            AND refobjid NOT IN (SELECT oid FROM pg_extension)) THEN
+        RAISE serialization_failure USING MESSAGE = 'a required extension was created during this transaction';
+    END IF;
+    FOREACH original IN ARRAY originals LOOP
+        stand_in := quote_ident(original.nspname)::regnamespace;
         FOR one IN SELECT attrelid::regclass AS catalog, attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
             WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'r' AND attname LIKE '%namespace'
         LOOP
-            EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2', one.catalog, one.attname) USING tenants, empty;
+            EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2', one.catalog, one.attname) USING original.oid, stand_in;
         END LOOP;
-        UPDATE pg_depend SET refobjid = tenants WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, empty);
-        EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside" RENAME TO %1$I', place);
+        UPDATE pg_depend SET refobjid = original.oid WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, stand_in);
+        EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside %2$s" RENAME TO %1$I', original.nspname, original.oid);
+    END LOOP;
+    IF creates IS NOT TRUE THEN
+        RETURN;
     END IF;
 
     -- As with a trusted extension, the caller owns it but not its objects. pg_cron writes its tables as its owner, and

@@ -77,6 +77,10 @@ pub async fn only_the_offered_are_created(app: &Endpoint) -> anyhow::Result<()> 
     let smuggle = "CREATE EXTENSION cube; ALTER FUNCTION trap OWNER TO pg_database_owner; \
             ALTER EXTENSION cube ADD FUNCTION trap; CREATE EXTENSION earthdistance";
     ensure!(refused(&session, smuggle, "42501").await?.contains("has been changed"));
+    session.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await?;
+    app.session().await?.run("CREATE EXTENSION cube").await?;
+    refused(&session, "CREATE EXTENSION earthdistance", "40001").await?;
+    session.run("ROLLBACK; DROP EXTENSION cube").await?;
     session.run(CONTENT).await?;
     session.run("DROP OPERATOR < (float8, int); SELECT 1::aside").await?;
     for (statement, code) in [
@@ -92,7 +96,7 @@ pub async fn only_the_offered_are_created(app: &Endpoint) -> anyhow::Result<()> 
     ] {
         refused(&session, statement, code).await?;
     }
-    session.run("CREATE EXTENSION pg_stat_statements").await?;
+    session.run("CREATE EXTENSION pg_stat_statements; ALTER EXTENSION pg_stat_statements UPDATE").await?;
     for session in [&session, &app.session().await?] {
         session.run("SELECT pg_stat_statements_reset(); SELECT count(*) FROM office.towns").await?;
         expect(session, "SELECT sum(calls) FROM pg_stat_statements WHERE query LIKE '%towns'", "1").await?;
