@@ -121,7 +121,7 @@ impl AdminStatement for DropApiToken {
             );
         }
         session.propose(Command::Access(AccessCommand::DropApiToken(self.0.clone()))).await?;
-        super::revocation::confirm_everywhere(session).await?;
+        super::revocation::confirm_everywhere(session, &format!("token {}", self.0)).await?;
         Ok(StatementResult::Done("DROP API TOKEN"))
     }
 }

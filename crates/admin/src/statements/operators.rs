@@ -112,7 +112,9 @@ impl AdminStatement for OperatorChange {
             Self::Create(..) | Self::Alter(_, Some(OperatorRole::Admin), None) => {
                 _ = session.fresh_map().await
             }
-            Self::Alter(..) | Self::Drop(_) => super::revocation::confirm_everywhere(session).await?,
+            Self::Alter(name, ..) | Self::Drop(name) => {
+                super::revocation::confirm_everywhere(session, name).await?
+            }
         }
         Ok(StatementResult::Done(tag))
     }

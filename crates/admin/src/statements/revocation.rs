@@ -1,15 +1,33 @@
-//! Each node checks logins against its own map. So a revocation succeeds only when the nodes have applied it.
+//! Each node checks logins against its own map. So a revocation waits until the nodes have applied it.
 
 use crate::statement::StatementContext;
-use quorate_model::{Feature, NodeId, Release, SqlError};
+use quorate_model::{Extensible, Feature, NodeId, Release, SqlError};
 use std::collections::BTreeSet;
 
-pub async fn confirm_everywhere(session: &StatementContext) -> Result<(), SqlError> {
-    let nodes = session.context.map().nodes.keys().copied().collect();
-    confirm(session, nodes).await
+const HINT: &str =
+    "A node applies the change when it reaches the majority. Stop a node that runs and is cut off.";
+
+/// Waits for all nodes after a change of an operator or API token. That must work while a node is down, so only the nodes
+/// that have granted `owner` a login to a database must confirm it.
+pub async fn confirm_everywhere(session: &StatementContext, owner: &str) -> Result<(), SqlError> {
+    let map = session.context.map();
+    let now_ms = session.context.now_ms();
+    let grants = map.grants.values().map(|Extensible(grant)| grant);
+    let owned = grants.filter(|grant| grant.owner == owner && now_ms < grant.expires_ms);
+    let required = BTreeSet::from_iter(owned.map(|grant| grant.node));
+    await_nodes(session, map.nodes.keys().copied().collect(), &required).await
 }
 
-pub async fn confirm(session: &StatementContext, mut nodes: BTreeSet<NodeId>) -> Result<(), SqlError> {
+pub async fn confirm(session: &StatementContext, nodes: BTreeSet<NodeId>) -> Result<(), SqlError> {
+    await_nodes(session, nodes.clone(), &nodes).await
+}
+
+/// Names the nodes that do not confirm: in an error if one of them is `required`, and otherwise in a warning.
+async fn await_nodes(
+    session: &StatementContext,
+    mut nodes: BTreeSet<NodeId>,
+    required: &BTreeSet<NodeId>,
+) -> Result<(), SqlError> {
     let map = session.context.map();
     nodes.retain(|node| !map.roster.removed.contains(node));
     let lagging = session.context.lagging(nodes).await;
@@ -17,13 +35,16 @@ pub async fn confirm(session: &StatementContext, mut nodes: BTreeSet<NodeId>) ->
         return Ok(());
     }
     let names = Vec::from_iter(lagging.iter().map(|node| map.name_of(*node))).join(", ");
-    let message = format!("the change is recorded, but {names} may still accept the former login");
+    let mut message = format!("the change is recorded, but {names} may still accept the former login");
     let needed = Feature::AccessControl.release();
-    if lagging.iter().filter_map(|node| map.nodes.get(node)).all(|node| Release::of(&node.version) < needed) {
-        session.warn(format!("{message}; a release before {needed} cannot confirm it")).await;
-        return Ok(());
+    let can_confirm =
+        |node: &NodeId| map.nodes.get(node).is_some_and(|node| Release::of(&node.version) >= needed);
+    if lagging.intersection(required).any(can_confirm) {
+        return Err(SqlError::unknown_completion(message).hint(HINT));
     }
-    Err(SqlError::unknown_completion(message).hint(
-        "A node applies the change when it reaches the majority. Stop a node that runs and is cut off.",
-    ))
+    if !lagging.iter().all(can_confirm) {
+        message += &format!("; a release before {needed} cannot confirm it");
+    }
+    session.send_notice(SqlError::warning(message).hint(HINT)).await;
+    Ok(())
 }

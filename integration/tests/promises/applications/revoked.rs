@@ -108,8 +108,14 @@ async fn unconfirmed_revocations_fail(cluster: &Cluster, session: &TestSession) 
     let admin = AdminClient::open([node]).await?;
     let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     admin.rows("CREATE OPERATOR leaver ROLE viewer PASSWORD 'p'").await?;
+    let at_n5 = AdminClient::open([cluster.node("n5")?]).await?;
+    at_n5.rows("CREATE OPERATOR holder ROLE admin PASSWORD 'p'").await?;
+    let holder = Endpoint::new(cluster.node("n5")?.admin, "holder", "p", "quorate").session().await?;
+    holder.run("GRANT LOGIN ON SERVER demo REASON 'a test'").await?;
     nemesis::kill_node(cluster, "n5")?;
-    let (code, why) = admin.expect_error("DROP OPERATOR leaver").await?;
+    admin.rows("DROP OPERATOR leaver").await?;
+    ensure!(admin.session.notices().iter().any(|notice| notice.message().contains("n5 may still accept")));
+    let (code, why) = admin.expect_error("DROP OPERATOR holder").await?;
     ensure!(code == "40003" && why.contains("n5"), "{why}");
 
     nemesis::kill_node(cluster, "n4")?;
