@@ -41,6 +41,8 @@ pub struct ServerReplies {
     has_failed: bool,
     /// Stays set, because a prepared block runs again without being examined.
     has_blocks: bool,
+    /// A statement that revokes a login was examined. This stays set for the same reason.
+    has_revocations: bool,
     /// A statement about the session's own database is on its way.
     changes_database: bool,
     /// Roles, extensions or the database may have changed.
@@ -57,6 +59,7 @@ impl ServerReplies {
 
     pub fn on_rewrite(&mut self, found: &ServerRewrite) {
         self.has_blocks |= found.has_block;
+        self.has_revocations |= revokes_login(&found.mentioned);
         self.changes_database |= found.changes_database;
         let room = MAX_MENTIONED.saturating_sub(self.mentioned.len());
         self.mentioned.extend(found.mentioned.iter().take(room).cloned());
@@ -130,6 +133,13 @@ impl ServerReplies {
             if tag == "COMMIT PREPARED" && !self.prepared.is_empty() {
                 self.is_unspread = true;
                 self.mentioned.extend(std::mem::take(&mut self.prepared));
+            }
+            // The words of a prepared statement that runs again are unknown, so it counts as a revocation.
+            if self.has_revocations
+                && self.mentioned.is_empty()
+                && ["ALTER ROLE", "DROP ROLE"].contains(&&*tag)
+            {
+                self.mentioned.extend(["alter", "password"].map(str::to_owned));
             }
             self.is_unspread |= tag.ends_with(" ROLE")
                 || tag.ends_with(" EXTENSION")

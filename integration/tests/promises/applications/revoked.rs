@@ -1,6 +1,6 @@
 //! Once a statement has revoked a login or a password, it works in no database of the server.
 
-use super::{expect, login, refused, three_nodes};
+use super::{expect, login, three_nodes};
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
@@ -120,7 +120,10 @@ async fn unconfirmed_revocations_fail(cluster: &Cluster, session: &TestSession) 
 
     nemesis::kill_node(cluster, "n4")?;
     nemesis::kill_node(cluster, if view.primary()?.node == "n2" { "n3" } else { "n2" })?;
-    refused(session, "ALTER ROLE changed PASSWORD 'last'", "40003").await?;
+    let revocation = session.client.prepare("ALTER ROLE changed PASSWORD 'last'").await?;
+    for attempt in ["a revocation", "its repetition"] {
+        expect_sqlstate(session.client.execute(&revocation, &[]).await, "40003", attempt)?;
+    }
     expect_sqlstate(login(&node.app(), "changed", "new").connect().await, "28P01", "the former password")?;
     login(&node.app(), "changed", "last").session().await.map(drop)
 }
