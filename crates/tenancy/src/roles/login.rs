@@ -60,7 +60,7 @@ pub async fn check_login(
     let Some(roles) = map.tenants.roles.get(&server.id) else { return Ok(Some(record)) };
     let at_server = roles.named(name).map(|(_, fields)| fields);
     let until = at_server.map_or("", |fields| fields.get("until"));
-    let has_expired = !until.is_empty() && gate.read_text(HAS_PASSED, until).await?.is_some();
+    let has_expired = !matches!(until, "" | "infinity") && gate.read_text(HAS_PASSED, until).await?.is_some();
     if !has_expired && at_server.is_some_and(|fields| admits(fields, &record)) {
         return Ok(Some(record));
     }
