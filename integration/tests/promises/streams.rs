@@ -37,6 +37,7 @@ fn a_stream_has_every_commit_and_no_other() {
         let (admin, app) = (cluster.admin().await?, cluster.nodes()[0].app());
         limits::refused(&app, "IDENTIFY_SYSTEM", "logical replication is off").await?;
         let ports = enable(cluster).await?;
+        app.session().await?.run("ALTER ROLE demo PASSWORD 'demo'").await.context("with REPLICATION")?;
         let (mut live, mut away) =
             (LedgerStream::create(&ports[0], "live").await?, LedgerStream::create(&ports[1], "away").await?);
         limits::a_consumer_is_confined(&app, &ports[2]).await?;

@@ -363,11 +363,13 @@ impl Rewriter<'_> {
 
     /// What every role may change of itself.
     fn needs_no_right(&self, statement: &[Piece<'_>]) -> bool {
+        // PostgreSQL 15 does not let a role with REPLICATION change its own password.
+        let may_replicate = self.context.helpers.is_some();
         let mut cursor = PieceCursor(statement);
         cursor.accept("alter role|user")
             && (cursor.accept("all|current_user|current_role|session_user")
                 || cursor.name().is_some_and(|name| name == self.context.user))
-            && cursor.accept("set|reset|in|password")
+            && (cursor.accept("set|reset|in") || !may_replicate && cursor.accept("password"))
     }
 
     fn extension(&self, mut cursor: PieceCursor<'_, '_>, creates: bool) -> Option<(Vec<u8>, &'static str)> {
