@@ -58,6 +58,9 @@ fn a_source_is_reached_as_by_libpq() {
             (scram("sslmode=verify-ca"), "", "root.crt does not exist"),
             (scram("sslmode=verify"), "", "sslmode must be one of"),
             (scram("ssl_mode=require"), "", "ssl_mode is not supported"),
+            (scram("gssencmode=require"), "", "hint: give sslmode=verify-full"),
+            (scram("oauth_client_id=me"), "", "OAuth is not supported"),
+            (scram("service=directory"), "", "is an LDAP lookup"),
             (url("by_certificate", "sslcert=by_certificate.crt&sslkey=by_certificate.key"), "", WORKS),
             ("postgresql://".to_owned(), "PGSERVICE=old PGUSER=nobody", WORKS),
         ];

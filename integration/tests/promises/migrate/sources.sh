@@ -31,7 +31,7 @@ openssl ca -config ca.conf -revoke localhost.crt
 openssl ca -config ca.conf -gencrl -crldays 1 -out revoked.crl
 printf '%s\n' "localhost:$PGPORT:*:by_scram:a\\:b" >.pgpass
 printf '%s\n' '[old]' host=localhost "port=$PGPORT" user=by_certificate sslcert=by_certificate.crt sslkey=encrypted.key \
-    sslpassword=secret >.pg_service.conf
+    sslpassword=secret '[directory]' ldap://localhost/cn=old >.pg_service.conf
 
 cp localhost.crt "$data/server.crt"
 cp localhost.key "$data/server.key"

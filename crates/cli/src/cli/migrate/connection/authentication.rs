@@ -1,8 +1,9 @@
 //! Answers a server's request for a password.
 
+use super::kerberos::{self, GSS, SSPI};
 use super::settings::{LoginSettings, ServerHost};
-use super::wire::{ServerIo, message, receive, send};
-use anyhow::{Context, bail, ensure};
+use super::wire::{ACCEPTED, ServerIo, message, read_request, send};
+use anyhow::{bail, ensure};
 use bytes::BytesMut;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{
@@ -10,7 +11,6 @@ use postgres_protocol::authentication::sasl::{
 };
 use postgres_protocol::message::frontend;
 
-pub const ACCEPTED: u32 = 0;
 pub const CLEARTEXT: u32 = 3;
 const MD5: u32 = 5;
 const SASL: u32 = 10;
@@ -18,15 +18,8 @@ const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 const METHODS: [&str; 7] = ["none", "password", "md5", "scram-sha-256", "gss", "sspi", "oauth"];
 
-async fn request(stream: &mut dyn ServerIo) -> anyhow::Result<(u32, Vec<u8>)> {
-    let (kind, body) = receive(stream).await?;
-    let parts = body.split_first_chunk::<4>().filter(|_| kind == b'R');
-    let (code, data) = parts.context("the answer is not PostgreSQL's")?;
-    Ok((u32::from_be_bytes(*code), data.to_vec()))
-}
-
 async fn expect(stream: &mut dyn ServerIo, wanted: u32) -> anyhow::Result<Vec<u8>> {
-    let (code, data) = request(stream).await?;
+    let (code, data) = read_request(stream).await?;
     ensure!(code == wanted, "the server has left out a step of the authentication");
     Ok(data)
 }
@@ -47,16 +40,18 @@ pub async fn authenticate(
     host: &ServerHost,
     end_point: Option<Vec<u8>>,
 ) -> anyhow::Result<()> {
-    let (code, data) = request(stream).await?;
+    let (code, data) = read_request(stream).await?;
     let offers = |name: &str| code == SASL && data.split(|byte| *byte == 0).any(|one| one == name.as_bytes());
     let method = match code {
         ACCEPTED => "none",
         CLEARTEXT => "password",
         MD5 => "md5",
+        GSS => "gss",
+        SSPI => "sspi",
         _ if offers(SCRAM_SHA_256) || offers(SCRAM_SHA_256_PLUS) => "scram-sha-256",
         _ => bail!(
-            "the server asks for Kerberos or OAuth; hint: have its pg_hba.conf admit this login by a password, a \
-             certificate or peer authentication"
+            "the server asks for OAuth or another method that is not supported; hint: have its pg_hba.conf admit this \
+             login by a password or a certificate"
         ),
     };
     ensure!(
@@ -74,6 +69,9 @@ pub async fn authenticate(
     };
     if code == ACCEPTED {
         return Ok(());
+    }
+    if code == GSS || code == SSPI {
+        return Box::pin(kerberos::log_in(stream, settings, &host.name)).await;
     }
     let mut password = settings.password_for(host)?;
     if code == SASL {

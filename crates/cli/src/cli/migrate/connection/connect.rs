@@ -1,9 +1,11 @@
 //! Tries a login's hosts, their addresses, and TLS or none, in libpq's order.
 
-use super::authentication::{ACCEPTED, authenticate};
+use super::authentication::authenticate;
 use super::settings::{LoginSettings, ServerHost};
 use super::tls;
-use super::wire::{MAX_MESSAGE_BYTES, ServerIo, ServerRefusal, ServerStream, message, receive, send};
+use super::wire::{
+    ACCEPTED, MAX_MESSAGE_BYTES, ServerIo, ServerRefusal, ServerStream, message, receive, send,
+};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::BytesMut;
 use futures::future::LocalBoxFuture;

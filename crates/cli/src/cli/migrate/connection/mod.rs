@@ -5,6 +5,7 @@
 
 mod authentication;
 mod connect;
+mod kerberos;
 mod parameters;
 mod relay;
 mod settings;

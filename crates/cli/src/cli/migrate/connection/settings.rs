@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 /// The variable of each is `PG` and its name in capitals, without underscores.
 const WITH_VARIABLE: &str = "host hostaddr port user password passfile options require_auth channel_binding sslmode \
     sslnegotiation sslcert sslkey sslcertmode sslrootcert sslcrl sslcrldir sslsni requirepeer gssencmode \
-    ssl_min_protocol_version ssl_max_protocol_version target_session_attrs";
+    ssl_min_protocol_version ssl_max_protocol_version target_session_attrs krbsrvname";
 const WITHOUT_VARIABLE: &str = "dbname service application_name connect_timeout sslpassword replication keepalives \
     keepalives_idle keepalives_interval keepalives_count tcp_user_timeout";
 /// These change neither which servers are accepted nor how the connection is protected.
-const IGNORED: &str = "client_encoding fallback_application_name sslcompression krbsrvname gsslib gssdelegation \
+const IGNORED: &str = "client_encoding fallback_application_name sslcompression gsslib gssdelegation \
     load_balance_hosts min_protocol_version max_protocol_version";
 const TLS_VERSIONS: &str = "TLSv1 TLSv1.1 TLSv1.2 TLSv1.3";
 const CHOICES: [(&str, &str); 8] = [
@@ -84,9 +84,17 @@ impl LoginSettings {
             let own = OsUser::name_of(rustix::process::geteuid().as_raw());
             all.set("user", &own.context("it names no user")?);
         }
+        ensure!(
+            all.get("gssencmode") != Some("require"),
+            "GSSAPI encryption is not supported; hint: give sslmode=verify-full instead of gssencmode=require"
+        );
         for name in all.0.keys() {
+            ensure!(
+                !name.starts_with("oauth_"),
+                "OAuth is not supported; hint: remove {name}, and log in by a password or a certificate"
+            );
             let is_known = [WITH_VARIABLE, WITHOUT_VARIABLE, IGNORED].iter().any(|names| is_in(names, name));
-            ensure!(is_known, "the connection parameter {name} is not supported");
+            ensure!(is_known, "the connection parameter {name} is not supported; hint: correct or remove it");
         }
         for (name, choices) in CHOICES {
             ensure!(
@@ -192,7 +200,10 @@ fn service_in(text: &str, service: &str) -> anyhow::Result<Option<LoginParameter
     for (line, number) in lines.take_while(|(line, _)| !line.starts_with('[')) {
         match line.split_once('=') {
             _ if line.is_empty() || line.starts_with('#') => {}
-            Some((name, value)) if !name.starts_with("ldap") => all.set_default(name, value),
+            _ if line.starts_with("ldap") => bail!(
+                "line {number} is an LDAP lookup, which is not supported; hint: give its result in the URL"
+            ),
+            Some((name, value)) => all.set_default(name, value),
             _ => bail!("line {number} is not NAME=VALUE"),
         }
     }

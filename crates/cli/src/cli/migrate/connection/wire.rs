@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// The code of `AuthenticationOk`.
+pub const ACCEPTED: u32 = 0;
 const PROTOCOL_3_0: [u8; 4] = [0, 3, 0, 0];
 
 pub trait ServerIo: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -47,6 +49,14 @@ pub async fn receive(stream: &mut dyn ServerIo) -> anyhow::Result<(u8, Vec<u8>)>
     let field = |letter: char| fields.split('\0').find_map(|field| field.strip_prefix(letter));
     let text = Vec::from_iter(['M', 'D', 'H'].into_iter().filter_map(field)).join(". ");
     Err(ServerRefusal { code: field('C').unwrap_or_default().to_owned(), text }.into())
+}
+
+/// Returns the code and the data of an authentication request.
+pub async fn read_request(stream: &mut dyn ServerIo) -> anyhow::Result<(u32, Vec<u8>)> {
+    let (kind, body) = receive(stream).await?;
+    let parts = body.split_first_chunk::<4>().filter(|_| kind == b'R');
+    let (code, data) = parts.context("the answer is not PostgreSQL's")?;
+    Ok((u32::from_be_bytes(*code), data.to_vec()))
 }
 
 /// Returns the parameters of a client's `StartupMessage`.
