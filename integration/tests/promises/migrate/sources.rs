@@ -70,8 +70,19 @@ fn a_source_is_reached_as_by_libpq() {
             ensure!(output.success == (expected == WORKS), "{text}: {output:?}");
         }
 
-        // Only the command's own user can enter the home directory.
+        // A login's default role applies, and a database's does not.
         source.sql("app", "CREATE TABLE t AS SELECT 1 AS n; ALTER TABLE t OWNER TO demo")?;
+        let roles = "CREATE ROLE \"all rows\" IN ROLE demo; CREATE ROLE no_rows; \
+            ALTER ROLE by_md5 NOSUPERUSER NOINHERIT; GRANT \"all rows\", no_rows TO by_md5; \
+            ALTER ROLE by_md5 SET role = no_rows; ALTER ROLE by_md5 IN DATABASE app SET role = 'all rows'; \
+            ALTER DATABASE app SET role = no_rows";
+        source.sql("app", roles)?;
+        for login in [url("by_md5:a%3Ab", ""), by_peer.clone()] {
+            says(&quorate(&["import", &login, "--offline", "--check"], "").await?, &[WORKS])?;
+        }
+        source.sql("postgres", "ALTER DATABASE app RESET role; DROP ROLE by_md5")?;
+
+        // Only the command's own user can enter the home directory.
         says(&quorate(&["import", &by_peer, "--offline", "--work-dir", "."], "").await?, &["All 1 rows"])?;
         says(&quorate(&["export", "--file", "acme.sql"], "").await?, &["Wrote"])?;
         ensure!(

@@ -29,6 +29,9 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
         // A database cannot be closed from inside.
         source =
             source.to(if choices.name_of(MAINTENANCE) == MAINTENANCE { MAINTENANCE } else { "template1" });
+    }
+    source.default_roles = source.row(include_str!("default_roles.sql")).await.context("the source")?;
+    if !choices.offline {
         let origin = ImportSource { login: &source, server: &server, facts: &facts, upgraded: None };
         let held = control.insert(origin.take_control(args.check).await.context("the source")?);
         let state = origin.settle(held, choices, args.check).await?;

@@ -1,6 +1,7 @@
 //! Where and as whom the command logs in.
 
 use super::connection::{LoginParameters, LoginSettings};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A database's owner can give it other defaults. Money is written in the session's locale, and constraint exclusion
@@ -13,6 +14,17 @@ pub struct ServerLogin {
     /// The user's own files and variables, such as PGSSLMODE, are meant for the source.
     is_source: bool,
     reader: Option<String>,
+    /// For each database, the role that `ALTER ROLE … SET role` has chosen for the login.
+    pub default_roles: BTreeMap<String, String>,
+}
+
+fn escape_option(value: &str) -> String {
+    let mut escaped = String::new();
+    for letter in value.chars() {
+        escaped.extend((!letter.is_alphanumeric()).then_some('\\'));
+        escaped.push(letter);
+    }
+    escaped
 }
 
 impl ServerLogin {
@@ -21,7 +33,7 @@ impl ServerLogin {
         parameters.set_default("connect_timeout", "60");
         parameters.set_default("application_name", "quorate");
         parameters.set_default("keepalives_idle", "30");
-        ServerLogin { parameters, is_source, reader: None }
+        ServerLogin { parameters, is_source, reader: None, default_roles: BTreeMap::new() }
     }
 
     pub fn of_source(text: &str) -> Option<ServerLogin> {
@@ -77,9 +89,11 @@ impl ServerLogin {
             true => LoginSettings::with_user_defaults(self.parameters.clone())?,
             false => LoginSettings(self.parameters.clone()),
         };
+        // The role is always given, because a database's owner could make its own role the default there.
+        let default = settings.get("dbname").and_then(|name| self.default_roles.get(name));
         let role = match &self.reader {
             Some(reader) => format!("-c lo_compat_privileges=on -c role={reader}"),
-            None => "-c role=none".to_owned(),
+            None => format!("-c role={}", escape_option(default.map_or("none", String::as_str))),
         };
         // The last value of a setting counts, so the user's options can choose a role.
         let options = format!("{role} {} {FIXED_OPTIONS}", settings.get("options").unwrap_or_default());
