@@ -10,8 +10,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Debian and systemd assign none of these ids, and containers have them. `postgres` and `nobody` would share the
-/// program's files and memory with other services.
+/// Processes of one user can read each other's passwords and files, so each command adds its process id to this.
+/// Neither systemd nor SSSD assigns the resulting ids.
+const FIRST_OWN_ID: u32 = 2_100_000_000;
+/// A user namespace may have only 65,536 ids. Debian and systemd assign none of these.
 const SPARE_IDS: RangeInclusive<u32> = 65_520..=65_530;
 
 /// Returns the user id, which is the group id too, or `None` if the command is not root.
@@ -19,7 +21,10 @@ fn program_user() -> anyhow::Result<Option<u32>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
-    let free = SPARE_IDS.into_iter().find(|id| OsUser::name_of(*id).is_none());
+    let has_all_ids =
+        std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.contains(&u32::MAX.to_string()));
+    let own = has_all_ids.then(|| FIRST_OWN_ID + std::process::id());
+    let free = own.into_iter().chain(SPARE_IDS).find(|id| OsUser::name_of(*id).is_none());
     free.map(Some).context("no user id is free for PostgreSQL's programs; hint: run the command without root")
 }
 
