@@ -60,6 +60,8 @@ SELECT jsonb_build_object(
         WHERE owner IN (SELECT oid FROM pg_roles WHERE rolsuper AND rolname <> 'quorate')
             AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (class, id, 'e')) ORDER BY 1),
     'unlogged', ARRAY(SELECT oid::regclass::text FROM own_relations WHERE relkind = 'r' AND relpersistence = 'u'),
+    'generated', ARRAY(SELECT oid::regclass::text FROM own_relations
+        WHERE relkind = 'r' AND oid IN (SELECT attrelid FROM pg_attribute WHERE attgenerated = 's')),
     'materialized', ARRAY(SELECT oid::regclass::text FROM own_relations WHERE relkind = 'm'),
     'tablespaces', ARRAY(SELECT spcname FROM pg_tablespace WHERE oid >= 16384 AND oid IN (SELECT reltablespace FROM pg_class
         UNION SELECT dattablespace FROM pg_database WHERE datname = current_database())),

@@ -416,6 +416,8 @@ impl Planner<'_> {
             (Note, &objects.tablespaces, "what is in the tablespaces {} joins the other data", ""),
             (Note, &objects.unlogged, "a failover empties the unlogged tables {}", "ALTER TABLE … SET LOGGED keeps them"),
             (Note, &objects.materialized, "the materialized views {} are refreshed, not copied", ""),
+            (Note, &objects.generated, "the generated columns of {} are computed anew, and not compared",
+                "compare them yourself if their functions have changed since the rows were written"),
             (Note, &sessions, "sessions are connected: {}", "stop all writers before the import"),
         ];
         for (kind, names, text, remedy) in lists.into_iter().filter(|(_, names, ..)| !names.is_empty()) {

@@ -128,6 +128,8 @@ pub struct SourceObjects {
     /// A superuser's `SECURITY DEFINER` functions, and its views of what others own.
     pub run_as_superuser: Vec<String>,
     pub unlogged: Vec<String>,
+    /// Tables with stored generated columns.
+    pub generated: Vec<String>,
     pub materialized: Vec<String>,
     pub tablespaces: Vec<String>,
     pub subscriptions: Vec<String>,
