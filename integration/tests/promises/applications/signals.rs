@@ -9,7 +9,7 @@ use quorate_integration::{Cluster, wait};
 const OF_OTHER: &str = "FROM pg_stat_activity WHERE datname = 'other'";
 
 /// The forms that tools and their manuals use.
-const IDIOMS: [&str; 6] = [
+const IDIOMS: [&str; 10] = [
     "SELECT pg_terminate_backend(pg_stat_activity.pid) FROM pg_stat_activity \
      WHERE pg_stat_activity.datname = 'other' -- change this\n AND pid <> pg_backend_pid();",
     "SELECT *, pg_catalog.pg_terminate_backend(\"pid\", 5000) AS done FROM pg_catalog.pg_stat_activity \
@@ -22,6 +22,12 @@ const IDIOMS: [&str; 6] = [
      AND extract(epoch FROM now() - backend_start) BETWEEN -9 AND 999 AND state = ANY (ARRAY['idle'])) t",
     "WITH old AS (SELECT pid FROM pg_stat_activity WHERE datname = 'other' ORDER BY backend_start DESC LIMIT 9) \
      SELECT pg_terminate_backend(pid) FROM old",
+    "SELECT count(*) FILTER (WHERE pg_terminate_backend(pid))::int FROM pg_stat_activity WHERE datname = 'other'",
+    "SELECT coalesce(sum(pg_terminate_backend(pid)::int), 0) n FROM pg_stat_activity WHERE datname = 'other'",
+    "SELECT pid FROM (SELECT pid FROM pg_stat_activity WHERE datname = 'other' OFFSET 0) t \
+     WHERE pg_terminate_backend(pid)",
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+     WHERE datid = (SELECT oid FROM pg_database WHERE datname = 'other')",
 ];
 
 /// The server has the database `other`.

@@ -1,7 +1,7 @@
 //! Reads a query that signals another database's sessions, and writes a new one with only its signal and its filter.
 //!
-//! The new query consists of this file's keywords and of constants, so it reads nothing but `pg_stat_activity` and calls
-//! no function of the tenant's. A query with anything else is refused.
+//! The new query consists of this file's keywords and of constants, so it reads only `pg_stat_activity` and
+//! `pg_database`, and calls no function of the tenant's. A query with anything else is refused.
 
 use super::pieces::{Piece, PieceCursor, pieces};
 use crate::guard::GuardToken;
@@ -15,6 +15,7 @@ const VALUES: &str =
     "true|false|null|current_user|session_user|current_role|user|current_timestamp|current_date";
 const FUNCTIONS: &str = "pg_backend_pid|current_database|now|clock_timestamp|statement_timestamp|age|date_part|\
     lower|upper|left|starts_with|coalesce|any|all";
+const AGGREGATES: &str = "count|sum|bool_and|bool_or|every|array_agg";
 const TYPES: &str = "text|name|varchar|int|integer|int4|bigint|int8|interval|timestamp|timestamptz|inet";
 /// Each is one or more tokens. An operator comes before those that it begins with.
 const SYMBOLS: [&str; 14] =
@@ -98,13 +99,11 @@ impl SignalQuery {
         if cursor.accept("(") {
             self.select(cursor, depth + 1)?;
             expect(cursor, ")")?;
-            alias(cursor);
-            return Some(());
+            return self.end_outer_level(cursor);
         }
         if let Some(common_table) = &self.common_table {
             cursor.name().filter(|name| name == common_table)?;
-            alias(cursor);
-            return Some(());
+            return self.end_outer_level(cursor);
         }
         cursor.accept("pg_catalog .");
         identifier(cursor, "pg_stat_activity")?;
@@ -120,32 +119,71 @@ impl SignalQuery {
         if !is_aggregate && cursor.accept("limit") {
             selection += &format!(" LIMIT {}", number(cursor)?);
         }
+        cursor.accept("offset 0");
         self.selection = Some(selection);
         Some(())
     }
 
     /// Keeps the signal, and drops any other column. Returns whether the column is an aggregate.
     fn output_column(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<bool> {
-        let is_aggregate = cursor.accept("count|bool_and|bool_or (");
-        let is_wrapped = is_aggregate || cursor.accept("( select");
-        cursor.accept("pg_catalog .");
-        let mut value = None;
-        if let Some(function) = keyword(cursor, SIGNALS) {
-            expect(cursor, "(").filter(|()| self.signal.is_none())?;
-            column(cursor).filter(|name| *name == "pid")?;
-            let timeout = if cursor.accept(",") { format!(", {}", number(cursor)?) } else { String::new() };
-            expect(cursor, ")")?;
-            self.signal = Some(format!("pg_catalog.{function}(pid{timeout})"));
-        } else if !cursor.accept("*") {
-            value = Some(expression(cursor, 0)?);
+        let mut is_aggregate = false;
+        let mut wrappers = 0;
+        loop {
+            if cursor.accept("count ( * ) filter ( where") || cursor.accept(&format!("{AGGREGATES} (")) {
+                is_aggregate = true;
+            } else if !cursor.accept("( select") && !cursor.accept("coalesce (") {
+                break;
+            }
+            wrappers += 1;
         }
-        if is_wrapped {
+        let mut value = None;
+        if is_at_signal(*cursor) {
+            self.signal_call(cursor)?;
+            casts(cursor)?;
+        } else if !cursor.accept("*") {
+            value = Some(expression(cursor, 0)?).filter(|_| wrappers == 0);
+        }
+        for _ in 0..wrappers {
+            while cursor.accept(",") {
+                expression(cursor, 0)?;
+            }
             expect(cursor, ")")?;
+            casts(cursor)?;
         }
         // An outer level or ORDER BY would mean something else by that name than the new query does.
         let hides_column = |name: String| COLUMNS.split('|').any(|one| one == name) && value != Some(name);
         (!alias(cursor).is_some_and(hides_column)).then_some(is_aggregate)
     }
+
+    /// An outer level's only possible condition is the signal itself.
+    fn end_outer_level(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<()> {
+        alias(cursor);
+        if cursor.accept("where") { self.signal_call(cursor) } else { Some(()) }
+    }
+
+    fn signal_call(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<()> {
+        cursor.accept("pg_catalog .");
+        let function = keyword(cursor, SIGNALS)?;
+        expect(cursor, "(").filter(|()| self.signal.is_none())?;
+        column(cursor).filter(|name| *name == "pid")?;
+        casts(cursor)?;
+        let timeout = if cursor.accept(",") { format!(", {}", number(cursor)?) } else { String::new() };
+        self.signal = Some(format!("pg_catalog.{function}(pid{timeout})"));
+        expect(cursor, ")")
+    }
+}
+
+fn is_at_signal(mut cursor: PieceCursor<'_, '_>) -> bool {
+    cursor.accept("pg_catalog .");
+    cursor.accept(SIGNALS)
+}
+
+fn casts(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
+    let mut text = String::new();
+    while cursor.accept(": :") {
+        text += &format!("::{}", keyword(cursor, TYPES)?);
+    }
+    Some(text)
 }
 
 /// The operators stay in their order, so PostgreSQL gives them the precedence that they had.
@@ -156,9 +194,7 @@ fn expression(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> 
             text += &format!("{prefix} ");
         }
         text += &operand(cursor, depth + 1)?;
-        while cursor.accept(": :") {
-            text += &format!("::{}", keyword(cursor, TYPES)?);
-        }
+        text += &casts(cursor)?;
         if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| cursor.accept(symbol)) {
             text += &format!(" {} ", symbol.replace(' ', ""));
         } else if let Some(operator) = OPERATORS.into_iter().find(|operator| cursor.accept(operator)) {
@@ -181,6 +217,11 @@ fn operand(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> {
         cursor.accept(end).then_some(items)
     };
     cursor.accept("pg_catalog .");
+    if cursor.accept("( select oid from") {
+        cursor.accept("pg_catalog .");
+        expect(cursor, "pg_database where")?;
+        return Some(format!("(select oid from pg_catalog.pg_database where {})", items_until(cursor, ")")?));
+    }
     if cursor.accept("(") {
         // No FROM can follow, so such a subquery is only its value.
         cursor.accept("select");
@@ -298,6 +339,10 @@ mod tests {
             "select pg_cancel_backend(pid), lo_create(1) @",
             "select pg_cancel_backend(pid), pg_terminate_backend(pid) @",
             "select pg_cancel_backend(leader_pid) @",
+            "select pid @ or state = 'idle' and pg_cancel_backend(pid)",
+            "select pid @ and pg_cancel_backend(pid) and state = 'idle'",
+            "select count(pg_cancel_backend(pid)) filter (where state = 'idle') @",
+            "select coalesce(true, pg_cancel_backend(pid)) @",
             "select pg_cancel_backend(pid) into t @",
             "select pg_cancel_backend(pid) @ and public.lower(state) = 'a'",
             "select pg_cancel_backend(pid) @ and 1::mine = 1",
