@@ -64,8 +64,8 @@ impl Gate {
         Ok(found)
     }
 
-    /// Returns whether all have exited. A backend is spared while it waits for its quorum, because its commit would
-    /// become visible without one.
+    /// Returns whether all have exited. A backend is spared while it waits for the WAL or its quorum, because its
+    /// commit would become visible without one. A commit that is running at that instant cannot be recognised.
     pub(crate) async fn terminate(&self, open: &OpenGate, pids: &[i32]) -> Result<bool, GateQueryError> {
         let terminating = async {
             while self.signal_termination(open, pids.to_vec()).await? > 0 {
@@ -79,7 +79,7 @@ impl Gate {
     /// Returns how many of the backends still exist.
     async fn signal_termination(&self, open: &OpenGate, pids: Vec<i32>) -> Result<usize, GateQueryError> {
         let query = format!(
-            "SELECT CASE WHEN coalesce(wait_event, '') !~* '^(SyncRep|WalSync|WalWrite)' \
+            "SELECT CASE WHEN coalesce(wait_event, '') !~* '^(SyncRep|Wal(?!Sender))' \
                 THEN pg_terminate_backend(pid) END {TENANT_BACKENDS} AND pid = ANY ($1)"
         );
         GateQueries::ask_on(&self.queries.observations, open.generation, &open.socket, async move |client| {

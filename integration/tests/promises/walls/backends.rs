@@ -57,3 +57,44 @@ fn a_statement_whose_entry_node_is_lost_is_listed_and_killed() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_killed_commit_stays_invisible_until_a_quorum_has_it() {
+    const COUNT: &str = "SELECT count(*) FROM killed";
+    const WAITING: &str =
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'demo'";
+    with_cluster(super::three_nodes(), async |cluster| {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let admin = cluster.admin().await?;
+        let observer = cluster.nodes()[0].app().session().await?;
+        observer.run("CREATE TABLE killed (id int)").await?;
+        let until_three = async |query: &'static str| {
+            wait::until(query, HEAL_LIMIT, async || {
+                let count = observer.value(query).await?;
+                Ok(if count.as_deref() == Some("3") { Ok(()) } else { Err(count) })
+            })
+            .await
+        };
+        let mut writers = Vec::new();
+        for node in cluster.nodes() {
+            writers.push(node.app().session().await?);
+        }
+        let stopped = nemesis::stop_instances(view.secondaries())?;
+        let mut commits = tokio::task::JoinSet::new();
+        for writer in writers {
+            commits.spawn(async move { writer.run("INSERT INTO killed VALUES (1)").await });
+        }
+        until_three(WAITING).await?;
+        for row in admin.rows("SHOW SESSIONS").await? {
+            if row.text("wait_event").is_ok_and(|event| event == "SyncRep") {
+                admin.rows(&format!("KILL SESSION {}", row.text("session")?)).await?;
+            }
+        }
+        ensure!(tokio::time::timeout(HEAL_LIMIT, commits.join_all()).await?.iter().all(Result::is_err));
+        tokio::time::sleep(crate::commit::watch()).await;
+        ensure!(observer.value(COUNT).await?.as_deref() == Some("0"), "a commit without a quorum is visible");
+        stopped.undo()?;
+        until_three(COUNT).await
+    });
+}
