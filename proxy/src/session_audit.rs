@@ -2,7 +2,7 @@
 
 use crate::codec::header::c_string;
 use crate::config::SUPERUSER;
-use crate::session_facts::SessionFacts;
+use crate::session_facts::{SessionFacts, SessionGrant};
 use crate::sql::secrets::hide_in_sql;
 use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
 
@@ -16,13 +16,14 @@ pub struct SessionAudit {
 impl SessionAudit {
     pub async fn begin(
         trail: AuditTrail,
-        operator: &str,
+        grant: &SessionGrant,
         facts: &SessionFacts,
         target: String,
     ) -> SessionAudit {
         let kind = if &*facts.role == SUPERUSER { AuditKind::Superuser } else { AuditKind::GrantedLogin };
         let start = AuditEvent {
-            operator: operator.to_owned(),
+            operator: grant.owner.clone(),
+            grant: grant.name.clone(),
             client: facts.client.map(|client| client.ip().to_canonical().to_string()).unwrap_or_default(),
             target,
             role: facts.role.to_string(),

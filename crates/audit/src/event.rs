@@ -81,6 +81,8 @@ pub struct AuditEvent {
     pub session: Option<u64>,
     pub statement: String,
     pub outcome: String,
+    /// The name of the grant by which the session has logged in.
+    pub grant: String,
 }
 
 impl AuditEvent {
@@ -94,6 +96,7 @@ impl AuditEvent {
             session: None,
             statement: String::new(),
             outcome: outcome.to_owned(),
+            grant: String::new(),
         }
     }
 

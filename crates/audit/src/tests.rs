@@ -72,7 +72,7 @@ fn size_removes_the_oldest_of_a_kind_and_time_those_of_all() {
 fn a_torn_copy_is_readable_and_is_completed_and_damage_is_reported() {
     let stored = concat!(
         r#"{"id":{"at_ms":1,"run":7,"number":1},"node":"n1","count":1,"event":{"kind":"change","operator":"","#,
-        r#""client":"","target":"","role":"","session":null,"statement":"","outcome":"done"}}"#,
+        r#""client":"","target":"","role":"","session":null,"statement":"","outcome":"done","grant":""}}"#,
         "\n"
     );
     let segment = AuditSegment::of_file("change.1-00000007-1.jsonl").unwrap();

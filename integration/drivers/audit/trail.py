@@ -78,6 +78,7 @@ def records() -> None:
         dict(kind="superuser", statement="SELECT count(*) FROM pg_authid WHERE rolname = '…'"),
         dict(kind="superuser", statement="SELECT $1::int", outcome="prepared"),
         dict(kind="granted_login", operator="admin", target="demo.app", role="demo", outcome="started"),
+        dict(kind="granted_login", granted_login=grant["user"]),
         dict(kind="tenant_role", statement='CREATE ROLE "audited"'),
         dict(kind="tenant_role", statement='DROP ROLE "audited"'),
         dict(kind="tenant_database", role="demo", statement='DROP DATABASE "app"', outcome="failed: 55006"),

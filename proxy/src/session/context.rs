@@ -13,7 +13,7 @@ use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::server_agent::ServerAgent;
 use crate::session_audit::SessionAudit;
-use crate::session_facts::SessionFacts;
+use crate::session_facts::{SessionFacts, SessionGrant};
 use crate::session_handle::SessionHandle;
 use crate::traffic::TrafficBook;
 use parking_lot::Mutex;
@@ -173,12 +173,16 @@ impl ProxyContext {
         ProxyResponse::parse(&answer).map_err(|fault| fault.to_string())
     }
 
-    /// Records the start of a session that was granted to this operator.
-    pub async fn audit_session(&self, operator: &str, facts: &SessionFacts) -> Option<Box<SessionAudit>> {
+    /// Records the start of a session that has logged in by this grant.
+    pub async fn audit_session(
+        &self,
+        grant: &SessionGrant,
+        facts: &SessionFacts,
+    ) -> Option<Box<SessionAudit>> {
         let trail = self.audit_trail.get()?.clone();
         let map = self.map.borrow().clone();
         let name = map.databases.get(&facts.database).map(|database| map.full_name(database));
-        Some(Box::new(SessionAudit::begin(trail, operator, facts, name.unwrap_or_default()).await))
+        Some(Box::new(SessionAudit::begin(trail, grant, facts, name.unwrap_or_default()).await))
     }
 
     pub fn other_region(&self) -> Result<&Arc<dyn crate::neighbours::OtherRegion>, String> {

@@ -132,7 +132,7 @@ async fn log_in(
         tracing::warn!(database = %target.database, session, operator, client, "a superuser session begins");
     }
     if let Some(grant) = &grant {
-        relay.audit = shared.audit_session(&grant.owner, &facts).await;
+        relay.audit = shared.audit_session(grant, &facts).await;
     }
     // In an emergency the tenant's limits may be used up, and no server has the id 0.
     let account = if operator.is_some() { Default::default() } else { target.server };
