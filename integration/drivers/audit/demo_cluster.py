@@ -55,6 +55,13 @@ def refused(session: Session, statement: str) -> None:
         raise AssertionError(f"accepted: {statement}")
 
 
+def update_maps() -> None:
+    """A node knows a new operator or token only once its map has caught up, which this listing waits for."""
+    for node in NODES:
+        with operator(node=node) as admin:
+            rows(admin, "SHOW OPERATORS")
+
+
 def superuser(admin: Session) -> Session:
     databases = rows(admin, "SHOW DATABASES")
     [primary] = [row["primary"] for row in databases if (row["server"], row["database"]) == ("demo", "app")]

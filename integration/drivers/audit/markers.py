@@ -118,6 +118,7 @@ def use_admin_secrets(admin: Session, viewer: Session) -> list[str]:
 
     token = rows(admin, "CREATE API TOKEN marked ROLE admin")[0]["token"]
     refused(admin, f"DROP API TOKEN {token}")
+    demo.update_maps()
     assert demo.api(token, "ALTER SERVER marked PASSWORD $1", MARKER) == 200
     assert demo.api(token, "ALTER SERVER marked SET password = $1", MARKER) == 400
     assert demo.api(token, "ALTER SERVER marked PASWORD $1", MARKER) == 400

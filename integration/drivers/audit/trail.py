@@ -42,6 +42,7 @@ def records() -> None:
     is_copied = f'{allow}","outcome":"done"' in stored("n2", "change") + stored("n3", "change")
     assert is_copied or "audit record" in str(warnings), "the result came before the record's copy"
     rows(admin, f"ALTER SERVER demo RESET allow; CREATE OPERATOR audited ROLE operator PASSWORD '{PASSWORD}'")
+    demo.update_maps()
     with demo.operator("audited", PASSWORD, "n3") as oncall:
         rows(oncall, "SHOW LOG OF demo.app; SHOW SESSIONS; SHOW SESSIONS; SHOW SESSIONS")
         refused(oncall, "SHOW AUDIT")
