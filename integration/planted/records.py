@@ -8,6 +8,8 @@ from typing import BinaryIO
 OWNER = "web"
 # The tenant admin installs these in the cluster, for all sessions of its roles.
 KINDS_OF_ADMIN = {"event trigger", "search path"}
+# The admin logins and the subscriber write to new databases. The role that compares them must run no plant.
+LOADERS = {"demo", "inn", "quorate import"}
 RECORD = re.compile(r"planted\|([a-z ]+)" + r"\|([^|\n]*)" * 4 + r"\|")
 
 
@@ -53,11 +55,12 @@ class Records:
             self.runs.append(Run(kind, role, login, database, excess, log))
 
     def violations(self, runs: list[Run], loaded: set[Path]) -> list[str]:
-        """`loaded` has the logs of the instances in which any of the tenant's roles may run a plant."""
+        """`loaded` has the logs of the instances in which the LOADERS may run a plant."""
         kinds: dict[str, set[str]] = {}
         for run in runs:
             is_for_all_roles = run.kind in KINDS_OF_ADMIN and run.log != self.source_log
-            if run.excess or not (run.role == OWNER or is_for_all_roles or run.log in loaded):
+            is_loading = run.log in loaded and run.role in LOADERS
+            if run.excess or not (run.role == OWNER or is_for_all_roles or is_loading):
                 rights = f" with {run.excess}" if run.excess else ""
                 who = f'in {run.database}, as "{run.role}"{rights} in a session of "{run.login}"'
                 kinds.setdefault(who, set()).add(run.kind)
