@@ -5,6 +5,7 @@
 
 use super::catalog::RELATIONS;
 use super::effects::{Effects, TextAnalysis, add};
+use super::revocations::may_revoke_login;
 use super::statement::ParseMode;
 use super::text::analyse_as;
 use super::words::{self, WordClass};
@@ -113,6 +114,9 @@ impl Definitions {
             FunctionSource::Compiled { volatile: false } => return,
             FunctionSource::Other => return self.add_effects(object, AccessKind::Any, Effects::UNKNOWN),
         };
+        if may_revoke_login(source) {
+            self.add_effects(object, AccessKind::Any, Effects::REVOKES);
+        }
         let index = self.object(object);
         self.sources.push((index, source.into(), manner));
     }

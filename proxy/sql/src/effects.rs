@@ -35,6 +35,10 @@ impl Effects {
     /// Any effect is possible.
     pub const UNKNOWN: Effects = Effects((1 << 13) - 1);
 
+    /// A function may revoke a login. `UNKNOWN` does not include this, because it makes the client wait for the server's
+    /// other databases.
+    pub const REVOKES: Effects = Effects(1 << 16);
+
     /// A function may change data. That is no session state, so only [`crate::writes_nothing`] sees it.
     pub(crate) const WRITES: Effects = Effects(1 << 13);
     /// Instead of `DEFINES`; see [`TextAnalysis::is_plain_ddl`].
@@ -48,7 +52,7 @@ impl Effects {
 
     /// Ignores unknown bits.
     pub const fn from_bits(bits: u32) -> Effects {
-        Effects(bits & Effects::UNKNOWN.0)
+        Effects(bits & Effects::UNKNOWN.with(Effects::REVOKES).0)
     }
 
     /// Whether the two sets intersect.
@@ -110,7 +114,8 @@ impl TextAnalysis {
         } else {
             Effects::NONE
         });
-        let uses_new_objects = self.effects.has(Effects::USES_NEW) && effects != Effects::UNKNOWN;
+        let uses_new_objects =
+            self.effects.has(Effects::USES_NEW) && effects.without(Effects::REVOKES) != Effects::UNKNOWN;
         TextAnalysis { effects, is_plain_ddl, uses_new_objects, ..self }
     }
 
@@ -166,6 +171,7 @@ mod tests {
             .fixed("sequence", bits(Effects::SEQUENCE))
             .fixed("last value", bits(Effects::LAST_VALUE))
             .fixed("defines", bits(Effects::DEFINES))
+            .fixed("revokes", bits(Effects::REVOKES))
             .check();
     }
 }

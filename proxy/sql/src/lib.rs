@@ -15,6 +15,7 @@ mod lexer;
 pub mod named;
 mod parser;
 mod reads;
+mod revocations;
 pub mod secrets;
 pub mod server;
 mod settings;

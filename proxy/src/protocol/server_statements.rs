@@ -50,6 +50,8 @@ pub struct ServerReplies {
     mentioned: BTreeSet<String>,
     /// The names in the last prepared transaction that revokes a login.
     prepared: Vec<String>,
+    /// One of so many next requests calls a function that may revoke a login.
+    pub revoking_requests: usize,
 }
 
 impl ServerReplies {
@@ -72,6 +74,10 @@ impl ServerReplies {
     /// `behind` is what has arrived after the message. After [`ServerReply::Wait`] the same message comes again.
     pub fn on_server_message(&mut self, message: &[u8], behind: &[u8]) -> ServerReply {
         let body = &message[HEADER_BYTES..];
+        if message[0] == b'Z' && self.revoking_requests > 0 && self.answer.is_none() {
+            self.revoking_requests -= 1;
+            self.assume_revocation();
+        }
         match message[0] {
             b'N' if field(body, b'M') == Some(format!("{NOTICE_PREFIX}{}", self.mark).as_bytes()) => {
                 let tag = String::from_utf8_lossy(field(body, b'D').unwrap_or_default()).into_owned();
@@ -102,6 +108,11 @@ impl ServerReplies {
     pub fn take_unspread(&mut self) -> Option<Vec<String>> {
         std::mem::take(&mut self.is_unspread)
             .then(|| std::mem::take(&mut self.mentioned).into_iter().collect())
+    }
+
+    fn assume_revocation(&mut self) {
+        self.is_unspread = true;
+        self.mentioned.extend(["alter", "password"].map(str::to_owned));
     }
 
     fn spread(&mut self) -> ServerReply {
@@ -139,7 +150,7 @@ impl ServerReplies {
                 && self.mentioned.is_empty()
                 && ["ALTER ROLE", "DROP ROLE"].contains(&&*tag)
             {
-                self.mentioned.extend(["alter", "password"].map(str::to_owned));
+                self.assume_revocation();
             }
             self.is_unspread |= tag.ends_with(" ROLE")
                 || tag.ends_with(" EXTENSION")

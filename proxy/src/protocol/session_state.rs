@@ -85,12 +85,15 @@ pub struct SessionState {
     /// How the literals of the statements of PREPARE were read.
     styles: BTreeMap<Box<[u8]>, ReadingStyle>,
     pub sequences: Sequences,
+    /// A statement has [`Effects::REVOKES`], and the relay has not taken note yet.
+    pub may_revoke_login: bool,
 }
 
 impl SessionState {
     /// Records the effects of a statement that is sent.
     pub fn executed(&mut self, reading: &TextAnalysis) {
-        let mut effects = reading.effects;
+        self.may_revoke_login |= reading.effects.has(Effects::REVOKES);
+        let mut effects = reading.effects.without(Effects::REVOKES);
         if effects == Effects::UNKNOWN {
             // Dynamic SQL is assumed not to use LOAD or setseed, nor to read earlier sequence values.
             effects = effects.without(Effects::LIBRARY.with(Effects::RANDOM).with(Effects::LAST_VALUE));

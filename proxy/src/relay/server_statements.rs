@@ -70,6 +70,12 @@ impl Relay {
 
     #[inline]
     pub(super) fn reply_for_server(&mut self, header: Header) -> ServerReply {
+        if header.tag == b'Z' && std::mem::take(&mut self.tracker.state_mut().may_revoke_login) {
+            let (answers, has_batch) = self.tracker.outstanding();
+            let state =
+                self.server_statements.get_or_insert_with(|| Box::new(ServerReplies::new(rand::random())));
+            state.revoking_requests = (answers + usize::from(has_batch)).max(1);
+        }
         let Some(state) = &mut self.server_statements else { return ServerReply::Same };
         let (message, behind) = self.down.unprocessed().split_at(header.total);
         state.on_server_message(message, behind)

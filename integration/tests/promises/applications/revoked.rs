@@ -19,8 +19,25 @@ const REVOKED: [(&str, &str, &str); 6] = [
 
 /// The database `other` must exist.
 pub async fn logins_end_behind_a_lock(cluster: &Cluster) -> anyhow::Result<()> {
+    let rotate = "CREATE FUNCTION public.rotate(word text) RETURNS void LANGUAGE plpgsql \
+        AS $$ BEGIN EXECUTE format('ALTER ROLE CURRENT_USER PASSWORD %L', word); END $$";
+    cluster.nodes()[0].app().session().await?.run(rotate).await?;
     revoke_behind_a_lock(cluster).await?;
-    release_the_lock(cluster).await
+    release_the_lock(cluster).await?;
+    revoke_by_a_function(cluster).await
+}
+
+async fn revoke_by_a_function(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.nodes()[0].app().session().await?.run("GRANT CONNECT ON DATABASE app TO changed").await?;
+    let mut password = "new";
+    for node in cluster.nodes() {
+        let session = login(&node.app(), "changed", password).session().await?;
+        session.run(&format!("SELECT public.rotate('{}')", node.name)).await?;
+        let former = login(&other(cluster), "changed", password).connect().await;
+        expect_sqlstate(former, "28P01", "a password that a function has replaced")?;
+        password = &node.name;
+    }
+    Ok(())
 }
 
 fn other(cluster: &Cluster) -> Endpoint {
