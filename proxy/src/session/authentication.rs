@@ -80,6 +80,10 @@ pub async fn authenticate(
         early.as_ref().filter(|proof| proof.server == target.server).map(|proof| proof.verifier.clone());
     let mut is_exchange_due = needs_password && early.is_none();
     let record = loop {
+        let is_asleep = shared.map.borrow().databases.get(&target.database).is_some_and(|d| d.is_asleep());
+        if is_asleep && !is_exchange_due {
+            check_login_in_map(&shared.map.borrow(), target.server, &target.user)?;
+        }
         let asked = Instant::now();
         let version = credentials_version(&shared.map.borrow(), target.server);
         let looking = async {
@@ -182,6 +186,7 @@ async fn make_server_database(
         let claim = Claim { server: Some(server), role: &user, verifier, rule };
         shared.door.check_password(&mut relay.client, visitor, claim).await?;
     }
+    check_login_in_map(&map, server, &user)?;
     let asked = Instant::now();
     let making = async {
         tokio::select! {
@@ -197,8 +202,27 @@ async fn make_server_database(
 /// For a login that no instance can check.
 fn verifier_in_map(map: &PartitionMap, server: ServerId, user: &str) -> Option<ScramVerifier> {
     let record = map.servers.get(&server)?;
-    let role = || Some(map.tenants.roles.get(&server)?.named(user)?.1.get(PASSWORD));
-    ScramVerifier::parse(if record.admin == user { &record.verifier } else { role()? })
+    if record.admin == user {
+        return ScramVerifier::parse(&record.verifier);
+    }
+    let (_, role) = map.tenants.roles.get(&server)?.named(user)?;
+    // PostgreSQL judges other forms of a time, once the database runs.
+    let until = chrono::DateTime::parse_from_str(role.get("until"), "%F %T%.f%#z");
+    let has_expired = until.is_ok_and(|until| until.timestamp_millis() < quorate_clock::unix_ms() as i64);
+    ScramVerifier::parse(role.get(PASSWORD)).filter(|_| !has_expired)
+}
+
+/// Keeps a role with NOLOGIN from waking or creating a database.
+fn check_login_in_map(map: &PartitionMap, server: ServerId, user: &str) -> Result<(), SqlError> {
+    match map.tenants.roles.get(&server).and_then(|roles| roles.named(user)) {
+        Some((_, role)) if role.get("login") == "false" => Err(login_not_permitted(user)),
+        _ => Ok(()),
+    }
+}
+
+fn login_not_permitted(user: &str) -> SqlError {
+    let message = format!("role \"{user}\" is not permitted to log in");
+    SqlError::login_refused(message).fatal().hint("ALTER ROLE … LOGIN permits it.")
 }
 
 /// The admin login of a database from release 0.6 may have kept a password of its own.
@@ -261,8 +285,7 @@ fn check_role(shared: &ProxyContext, record: &RoleRecord, target: &Target) -> Re
         return Err(not_accepting(target));
     }
     if !record.may_log_in {
-        let message = format!("role \"{}\" is not permitted to log in", target.user);
-        return Err(SqlError::login_refused(message).fatal().hint("ALTER ROLE … LOGIN permits it."));
+        return Err(login_not_permitted(&target.user));
     }
     if !record.may_connect {
         let message = format!("permission denied for database \"{}\"", target.name);

@@ -87,7 +87,7 @@ impl ClientSession {
             }
             if self.is_superuser() {
                 error = error.hint(
-                    "A superuser session also ends when the primary moves. GRANT SUPERUSER gives another.",
+                    "A superuser session also ends with its grant, and when the primary moves. GRANT SUPERUSER gives another.",
                 );
             }
             last = error.bytes();

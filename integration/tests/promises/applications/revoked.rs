@@ -93,6 +93,14 @@ fn a_revoked_login_stays_out_in_pools_after_a_failover_and_without_a_majority() 
         let admin = cluster.admin().await?;
         session.run("CREATE DATABASE other").await?;
         revoke_behind_a_lock(cluster).await?;
+        for (role, statement, code) in REVOKED {
+            expect_sqlstate(
+                login(&app.with_database("postgres"), role, "old").connect().await,
+                code,
+                statement,
+            )?;
+        }
+        ensure!(admin.rows("SHOW DATABASES").await?.len() == 2, "a revoked login has created postgres");
         admin.rows("ALTER DATABASE demo.other SET pool_mode = 'transaction'").await?;
         admin.run_operation("SWITCHOVER DATABASE demo.other", OPERATION_LIMIT).await?;
         are_refused(cluster).await?;
