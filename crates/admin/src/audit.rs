@@ -55,7 +55,7 @@ impl AuditLog {
 
     pub async fn record_read(&self, caller: &AdminCaller, statement: &str) {
         tracing::info!(operator = caller.name, client = caller.client(), statement, "an operator reads");
-        self.record(event(AuditKind::Read, caller, statement, "started"));
+        self.record(event(AuditKind::Read, caller, statement, "allowed"));
         self.until_copied(AuditTrail::START_WAIT).await;
     }
 
@@ -168,6 +168,9 @@ pub fn record_login(context: &dyn AdminContext, caller: &AdminCaller, port: &str
 
 pub fn outcome(result: &Result<StatementResult, SqlError>, statement: &str) -> AuditOutcome {
     match result {
+        Err(error) if error.code == SqlError::UNKNOWN_COMPLETION => {
+            AuditOutcome::Failed(format!("{} unconfirmed, and may have taken effect", error.code))
+        }
         // The message may repeat what the statement's record hides.
         Err(error) if statement.contains(HIDDEN) => AuditOutcome::Failed(error.code.to_string()),
         Err(error) => AuditOutcome::Failed(one_line(&format!("{} {}", error.code, error.message))),

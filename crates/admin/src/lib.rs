@@ -38,7 +38,7 @@ pub use context::AdminContext;
 pub use port::server::AdminServer;
 pub use port::{server, socket};
 pub use quorate_model::SqlError as AdminError;
-pub use statement::STALE_MAP;
+pub use statement::{INCOMPLETE_AUDIT, STALE_MAP};
 
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,8 @@ use tokio::sync::mpsc;
 pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Begins the warning of a result that no majority has confirmed.
 pub const STALE_MAP: &str = "no leader could be reached";
+/// Begins the warning of `SHOW AUDIT` if records of any age may be missing.
+pub const INCOMPLETE_AUDIT: &str = "the audit trail may be incomplete";
 
 pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.

@@ -72,7 +72,7 @@ impl AuditTrail {
         self.until_copied(Self::START_WAIT).await;
     }
 
-    /// Merges the records of all nodes that answer.
+    /// Merges the records of all nodes that answer. The result has one gap for each node that was not read whole.
     pub fn search(&self, query: AuditQuery) -> BoxFuture<'_, AuditPage> {
         Box::pin(async move {
             let query = &query;
@@ -91,7 +91,9 @@ impl AuditTrail {
                 let name = (self.0.parts.map)().name_of(node);
                 match found {
                     Ok(found) => {
-                        page.gaps.extend(found.gaps.iter().map(|gap| format!("{name}: {gap}")));
+                        if !found.gaps.is_empty() {
+                            page.gaps.push(format!("{name}: {}", found.gaps.join(", ")));
+                        }
                         page.merge(found, query.limit);
                     }
                     Err(error) => page.gaps.push(format!("{name}: {error}")),

@@ -103,10 +103,11 @@ async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(),
         }
         made => made?,
     }
-    // The others describe themselves for its list. Those that do not now will later.
-    let own =
-        tenancy.map().databases.called(SERVER_DATABASE, Some(server)).first().map(|database| database.id);
-    if let Some(own) = own {
+    let map = tenancy.map();
+    if let Some(database) = map.databases.called(SERVER_DATABASE, Some(server)).pop() {
+        crate::audit::record_server_database(tenancy, database);
+        let own = database.id;
+        // The others describe themselves for its list. Those that do not now will later.
         tenancy.ask_others(server, |other| other.id != own, &TenancyRequest::Follow, PATIENCE / 5).await;
         let _ = tenancy.ask(own, &TenancyRequest::Follow, Instant::now() + PATIENCE).await;
     }

@@ -4,7 +4,7 @@ use crate::context::Tenancy;
 use postgres_protocol::escape::escape_identifier;
 use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
 use quorate_model::roles::RoleChange;
-use quorate_model::{Database, Server, SqlError};
+use quorate_model::{Database, PartitionMap, Server, SqlError};
 use quorate_proxy::sql::server::DatabaseStatement;
 
 /// A statement that creates, drops or renames a database, and whose start is recorded.
@@ -50,18 +50,34 @@ impl DatabaseAudit {
 }
 
 /// The changes were found in the catalog, which does not say who made them.
-pub fn record_roles(tenancy: &Tenancy, database: &Database, changes: &[RoleChange]) {
+pub fn record_roles(tenancy: &Tenancy, before: &PartitionMap, database: &Database, changes: &[RoleChange]) {
     let Some(trail) = tenancy.parts.sessions.audit_trail() else { return };
     for change in changes {
-        let verb = match change {
-            RoleChange { fields: None, .. } => "DROP",
-            RoleChange { id: None, inherited: None, .. } => "CREATE",
+        let name = escape_identifier(&change.name);
+        let statement = match change {
+            RoleChange { fields: None, .. } => format!("DROP ROLE {name}"),
+            RoleChange { id: None, inherited: None, .. } => format!("CREATE ROLE {name}"),
+            RoleChange { is_renamed: true, id, inherited, .. } => {
+                let known = id.and_then(|id| before.tenants.roles.get(&database.server)?.roles.get(&id));
+                let former = known.map(|role| role.name.as_str()).or(inherited.as_deref());
+                format!("ALTER ROLE {} RENAME TO {name}", escape_identifier(former.unwrap_or("?")))
+            }
             _ => continue,
         };
         trail.record(AuditEvent {
             target: tenancy.map().full_name(database),
-            statement: format!("{verb} ROLE {}", escape_identifier(&change.name)),
+            statement,
             ..AuditEvent::new(AuditKind::TenantRole, "done")
         });
     }
+}
+
+/// The first login to a server's database `postgres` creates it, without a statement.
+pub fn record_server_database(tenancy: &Tenancy, database: &Database) {
+    let Some(trail) = tenancy.parts.sessions.audit_trail() else { return };
+    trail.record(AuditEvent {
+        target: tenancy.map().full_name(database),
+        statement: format!("CREATE DATABASE {}", escape_identifier(&database.name)),
+        ..AuditEvent::new(AuditKind::TenantDatabase, "done")
+    });
 }

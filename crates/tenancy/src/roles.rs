@@ -102,11 +102,12 @@ pub async fn follow(
     );
     let mut unpublished = Vec::<RoleChange>::new();
     if !changes.is_empty() {
+        let before = tenancy.map();
         let command = TenantCommand::ChangeRoles { server, changes: changes.clone() };
         match tenancy.parts.map.propose(Command::Tenant(command)).await {
             Ok(quorate_model::CommandResult::Version(version)) => {
                 baseline.version = version;
-                crate::audit::record_roles(tenancy, database, &changes);
+                crate::audit::record_roles(tenancy, &before, database, &changes);
             }
             Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
                 outcome.warnings.push(SqlError::warning(format!("{UNPUBLISHED}: {refusal}")));

@@ -59,7 +59,8 @@ def records() -> None:
     [grant] = rows(admin, "GRANT LOGIN ON SERVER demo REASON 'an export'")
     with demo.connect(demo.tenant_url(grant["user"], grant["password"])) as granted:
         rows(granted, "CREATE ROLE audited")
-        rows(granted, "DROP ROLE audited")
+        rows(granted, "ALTER ROLE audited RENAME TO audited2")
+        rows(granted, "DROP ROLE audited2")
         refused(granted, "DROP DATABASE app")
     rows(admin, f"REVOKE LOGIN '{grant['user']}'; DROP OPERATOR audited")
     demo.until("the session's end", lambda: rows(admin, "SHOW AUDIT KIND superuser")[-1]["outcome"] == "ended")
@@ -81,7 +82,8 @@ def records() -> None:
         dict(kind="granted_login", operator="admin", target="demo.app", role="demo", outcome="started"),
         dict(kind="granted_login", granted_login=grant["user"]),
         dict(kind="tenant_role", statement='CREATE ROLE "audited"'),
-        dict(kind="tenant_role", statement='DROP ROLE "audited"'),
+        dict(kind="tenant_role", statement='ALTER ROLE "audited" RENAME TO "audited2"'),
+        dict(kind="tenant_role", statement='DROP ROLE "audited2"'),
         dict(kind="tenant_database", role="demo", statement='DROP DATABASE "app"', outcome="failed: 55006"),
     )
     assert sum(record["count"] for record in trail("--operator", "audited", "--kind", "read")) == 4

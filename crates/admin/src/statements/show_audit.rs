@@ -5,7 +5,7 @@ use super::backups::point::time;
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
-use crate::statement::{AdminStatement, SharedStatement, StatementContext};
+use crate::statement::{AdminStatement, INCOMPLETE_AUDIT, SharedStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_audit::{AuditId, AuditKind, AuditLine, AuditQuery};
 use quorate_model::SqlError;
@@ -126,7 +126,14 @@ impl AdminStatement for ShowAudit {
         let mut page = trail.search(AuditQuery { since_ms, until_ms, ..self.query.clone() }).await;
         if !page.gaps.is_empty() {
             page.gaps.truncate(MAX_NAMED);
-            session.warn(format!("the audit trail may be incomplete: {}", page.gaps.join("; "))).await;
+            // Records are on two nodes, so one node's fault hides only those that it has not copied yet.
+            let has_copies = page.gaps.len() == 1 && session.context.map().nodes.len() > 1;
+            let what =
+                if has_copies { "one node's latest audit records may be missing" } else { INCOMPLETE_AUDIT };
+            let warning = SqlError::warning(format!("{what}: {}", page.gaps.join("; "))).hint(
+                "Start a node that is down. Move a damaged file out of data_dir/audit, and restart its node.",
+            );
+            session.send_notice(warning).await;
         }
         let has_more = page.next.is_some();
         if let Some(last) = page.lines.keys().next_back().filter(|_| has_more) {

@@ -50,7 +50,7 @@ pub async fn run(args: AuditArgs) -> anyhow::Result<()> {
         let is_last = start.is_empty();
         args.client.common.output.page(&page, is_first, is_last)?;
         if is_last {
-            return Ok(());
+            return connection.check_results();
         }
         is_first = false;
     }

@@ -8,7 +8,7 @@ use clap::Args;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use quorate_admin::result::ColumnType;
-use quorate_admin::{STALE_MAP, parser, socket};
+use quorate_admin::{INCOMPLETE_AUDIT, STALE_MAP, parser, socket};
 use quorate_config::{Config, DEFAULT_RUN_DIR};
 use rustls_pki_types::ServerName;
 use serde_json::Value;
@@ -147,7 +147,9 @@ impl AdminConnection {
         tokio::spawn(async move {
             let mut messages = futures::stream::poll_fn(|context| connection.poll_message(context));
             while let Some(Ok(AsyncMessage::Notice(notice))) = messages.next().await {
-                stale.fetch_or(notice.message().starts_with(STALE_MAP), Ordering::Relaxed);
+                let is_doubtful =
+                    [STALE_MAP, INCOMPLETE_AUDIT].iter().any(|start| notice.message().starts_with(start));
+                stale.fetch_or(is_doubtful, Ordering::Relaxed);
                 if quiet.load(Ordering::Relaxed)
                     || notice.severity() == "NOTICE"
                         && (terse.load(Ordering::Relaxed) || progress::show(notice.message()))
@@ -196,6 +198,11 @@ impl AdminConnection {
         each: impl FnMut(OutputTable) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         self.receive(query, each).await?;
+        self.check_results()
+    }
+
+    /// Fails if the node has warned that a result may be stale or incomplete.
+    pub fn check_results(&self) -> anyhow::Result<()> {
         if self.is_stale.load(Ordering::Relaxed) { Err(exit::with(exit::NO_MAJORITY, "")) } else { Ok(()) }
     }
 

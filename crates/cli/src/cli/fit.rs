@@ -11,7 +11,7 @@ const GAP: usize = 2;
 
 /// The columns of the wide lists that are shown, the most important first. They keep the order of their statement.
 /// Those after a `+` stand in parentheses within the first.
-const CHOSEN: [(&str, &str); 10] = [
+const CHOSEN: [(&str, &str); 11] = [
     (
         "SHOW NODES",
         "node state primaries secondaries drain disk busy fault_domain raft version membership address warning",
@@ -22,6 +22,7 @@ const CHOSEN: [(&str, &str); 10] = [
     ),
     ("SHOW REPLICAS", "server database node role state lag_bytes reason progress replica replay_lag_ms"),
     ("SHOW EVENTS", "time event reason+total_ms+outcome+operator database"),
+    ("SHOW AUDIT", "time statement+outcome operator count kind target role client node"),
     ("SHOW OPERATIONS", "operation kind database state error step started"),
     (
         "SHOW SESSIONS",

@@ -56,7 +56,7 @@ fn a_record_outlasts_the_loss_of_each_nodes_files_in_turn() {
                 }
             }
             ensure!(outcomes == ["started", "done"], "without {lost}: {outcomes:?}");
-            let warning = format!("may be incomplete: {lost}");
+            let warning = format!("may be missing: {lost}");
             ensure!(admin.session.notices().iter().any(|notice| notice.message().contains(&warning)));
 
             cluster.start_node(lost).await?;
