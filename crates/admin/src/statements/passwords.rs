@@ -57,8 +57,9 @@ impl Password {
 
     pub async fn warn_if_weak(&self, session: &StatementContext, login: &str) {
         if self.is_weak(login) {
-            let hint =
-                format!("Use at least {MIN_STRONG_CHARS} varied characters, beside names and common words.");
+            let hint = format!(
+                "Use at least {MIN_STRONG_CHARS} varied characters; names and common words do not count."
+            );
             session.send_notice(SqlError::warning("this password is easy to guess").hint(hint)).await;
         }
     }

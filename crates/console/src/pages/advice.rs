@@ -35,6 +35,7 @@ pub fn next_step(problem: AnswerRow<'_>) -> Option<&'static str> {
         ("node", "short of disk") => "Free some space, or drain the node.",
         ("node", "busy") => "Look under Tenants for who is throttled. Rebalance, or add a node.",
         ("node", "paused") => "Run RESUME in that node's database pgbouncer.",
+        ("node", "audit failing") => "Check that node's data disk, and its network with quorate doctor.",
         ("geo", _) => "Check the link and the other region; SHOW GEO tells more.",
         ("database", "closed") if detail.contains("suspended") => {
             "Bring its primary back, or let a secondary take over."
@@ -51,6 +52,9 @@ pub fn next_step(problem: AnswerRow<'_>) -> Option<&'static str> {
             "Check that node's disk. A damaged replica is replaced by itself while a sound one exists."
         }
         ("database", "import") => "Repair what its log names, or give the import's command --abort.",
+        ("database", "roles") => {
+            "End the transaction that holds a role; see pg_prepared_xacts and pg_stat_activity."
+        }
         ("database", "slots") => {
             "Drop a slot that is lost or unused. Start the consumer of one that is behind."
         }
