@@ -1,6 +1,7 @@
 //! The part of the node that acts for logical servers, as sessions see it.
 
 use crate::gate::queries::RoleRecord;
+pub use crate::protocol::server_statements::{ServerAnswer, revokes_login};
 use crate::route::Target;
 use crate::sql::server::RewriteHelpers;
 use quorate_model::tenants::HAS_HELPERS;
@@ -14,19 +15,6 @@ pub fn helpers_of(map: &PartitionMap, id: DatabaseId, user: &str, is_itself: boo
         has_grantors: map.database_major(id) != Some(15),
         extensions: map.allowed_extensions(SettingOwner::Database(database)),
     })
-}
-
-/// Whether statements about roles that have these words take a login or a password away.
-pub fn revokes_login(mentioned: &[String]) -> bool {
-    let has = |word: &str| mentioned.iter().any(|found| found == word);
-    has("drop") || has("alter") && ["nologin", "password", "rename", "valid"].into_iter().any(has)
-}
-
-/// Messages for the client, as on the wire.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ServerAnswer {
-    pub notices: Vec<u8>,
-    pub error: Option<Vec<u8>>,
 }
 
 /// What is begun goes on if its future is dropped.

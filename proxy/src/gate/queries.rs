@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_postgres::error::DbError;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{PgLsn, Type};
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 
@@ -273,16 +274,12 @@ impl GateQueries {
         sql: &str,
         parameter: &str,
     ) -> Result<Option<String>, GateQueryError> {
+        const NO_VALUE: [SqlState; 3] =
+            [SqlState::UNDEFINED_TABLE, SqlState::INVALID_DATETIME_FORMAT, SqlState::DATETIME_FIELD_OVERFLOW];
         self.ask(generation, socket, async |client| {
             match client.query_typed(sql, &[(&parameter, Type::TEXT)]).await {
                 Ok(rows) => rows.first().map_or(Ok(None), |row| row.try_get(0)),
-                Err(error)
-                    if error
-                        .code()
-                        .is_some_and(|code| matches!(code.code(), "42P01" | "22007" | "22008")) =>
-                {
-                    Ok(None)
-                }
+                Err(error) if error.code().is_some_and(|code| NO_VALUE.contains(code)) => Ok(None),
                 Err(error) => Err(error),
             }
         })

@@ -3,7 +3,6 @@
 use crate::codec::gate_message::GATE_MESSAGE_TAG;
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::codec::reply::{amended, command_complete, field, fields, ready_for_query};
-use crate::server_agent::{ServerAnswer, revokes_login};
 use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, RewriteNotice, ServerRewrite};
 use quorate_model::SqlError;
 use std::collections::BTreeSet;
@@ -27,6 +26,19 @@ pub enum ServerReply {
     Wait(ServerTask),
     /// The client would take a statement for skipped that has run.
     Unsound,
+}
+
+/// Whether statements about roles that have these words take a login or a password away.
+pub fn revokes_login(mentioned: &[String]) -> bool {
+    let has = |word: &str| mentioned.iter().any(|found| found == word);
+    has("drop") || has("alter") && ["nologin", "password", "rename", "valid"].into_iter().any(has)
+}
+
+/// Messages for the client, as on the wire.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerAnswer {
+    pub notices: Vec<u8>,
+    pub error: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Default)]
