@@ -135,7 +135,7 @@ BEGIN
     LOOP
         IF one.proacl IS NULL THEN
             EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', one.oid::regprocedure);
-            -- So that dumps have no such statement.
+            -- pg_dump leaves out privileges that are recorded as initial.
             INSERT INTO pg_init_privs SELECT oid, tableoid, 0, 'i', proacl FROM pg_proc WHERE oid = one.oid;
         END IF;
         CONTINUE WHEN one.action IS NULL;
