@@ -146,7 +146,8 @@ def use_tenant_secrets(tenant: Session, oncall: Session) -> Places:
     failing += [f"ALTER ROLE marked_role PASSWORD {slip}" for slip in SLIPS]
     failing += [f"SELECT missing_dblink('host=source password={MARKER}')", f"ALTER ROLE marked_role {MARKER}"]
     valid = [statement.format(f"'{MARKER}'") for statement in TENANT_STATEMENTS]
-    valid += [f"SELECT '{MARKER * 200}'", f"SELECT E'\\'\n{MARKER}', $a${MARKER}$a$ AS {CONTROL} -- {MARKER}"]
+    valid += [f"SELECT md5('{MARKER * 200}')"]
+    valid += [f"SELECT concat(E'\\'\n{MARKER}', $a${MARKER}$a$) AS {CONTROL} -- {MARKER}"]
     for statement in valid + failing:
         # Outside a transaction, the proxy's own query may follow and replace the statement in the listing.
         rows(tenant, "BEGIN")

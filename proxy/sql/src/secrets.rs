@@ -1,7 +1,7 @@
 //! Hides what may be a secret in SQL and in PostgreSQL's log, before either is stored or shown.
 //!
-//! Any string may be a secret, so all are hidden, and so are comments. The text may be mistyped or cut short: where the
-//! end of a string is uncertain, all that follows is hidden.
+//! Any string may be a secret, so outside plain queries all are hidden, and so are comments. The text may be mistyped or
+//! cut short: where the end of a string is uncertain, all that follows is hidden.
 
 use crate::guard::{GuardToken, GuardTokens};
 
@@ -47,6 +47,40 @@ pub fn hide_in_sql(text: &str) -> String {
     let mut out = String::new();
     write_sql(text, 0, &mut out);
     out
+}
+
+/// Like [`hide_in_sql`], but keeps the values of a plain query, which an operator needs to reproduce its plan.
+pub fn hide_unless_plain(text: &str) -> String {
+    if is_plain_query(text) { text.to_owned() } else { hide_in_sql(text) }
+}
+
+/// Whether the text is one statement about rows that mentions no secret and passes no string to a function.
+fn is_plain_query(text: &str) -> bool {
+    const HINTS: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "pg_settings", "://", ";"];
+    let lower = text.trim_end().trim_end_matches(';').to_ascii_lowercase();
+    let command = lower.split_whitespace().next().unwrap_or_default();
+    if !is_among("select insert update delete merge with", command)
+        || HINTS.iter().any(|hint| lower.contains(hint))
+    {
+        return false;
+    }
+    let mut tokens = GuardTokens::of(lower.as_bytes());
+    let mut follows_name = false;
+    let mut call_depth = 0_usize;
+    loop {
+        tokens.skip_space();
+        let start = lower.len() - tokens.left();
+        let Some(token) = tokens.next() else { return true };
+        let raw = &lower[start..lower.len() - tokens.left()];
+        match token {
+            GuardToken::Literal(_) | GuardToken::Escaped if call_depth > 0 => return false,
+            _ if raw == "(" && (follows_name || call_depth > 0) => call_depth += 1,
+            _ if raw == ")" => call_depth = call_depth.saturating_sub(1),
+            _ => {}
+        }
+        follows_name = matches!(token, GuardToken::Word(_))
+            && !is_among("and any as exists from in join not on or select values where", raw);
+    }
 }
 
 /// Returns false if what follows the text may belong to a secret.
@@ -178,6 +212,15 @@ const BEFORE_INPUT: [&str; 7] = [
 /// Takes one part of a log message, such as `LOG:  …` or `DETAIL:  …`, with its further lines and any prefix.
 pub fn hide_in_log(part: &str) -> String {
     let Some((label, text)) = part.split_once(":  ") else { return part.to_owned() };
+    let statement = match text.split_once(' ') {
+        _ if label.ends_with("STATEMENT") => Some(text),
+        Some(("statement:", rest)) => Some(rest),
+        Some(("duration:" | "execute", rest)) => rest.split_once(": ").map(|(_, statement)| statement),
+        _ => None,
+    };
+    if statement.is_some_and(is_plain_query) {
+        return part.to_owned();
+    }
     let is_sql = ["STATEMENT", "QUERY", "CONTEXT"].iter().any(|name| label.ends_with(name))
         || SQL_MESSAGES.iter().any(|start| text.starts_with(start));
     if is_sql {
@@ -216,9 +259,12 @@ mod tests {
             "CREATE SUBSCRIPTION s CONNECTION \"host=h password=ZZ\"",
             "CREATE SUBSCRIPTION s CONNECTION postgres://u:ZZ@h",
             "SET app.signing TO ZZ",
+            "SELECT 1; SET app.signing TO 'ZZ'",
+            "SELECT set_config((name), ('ZZ'), false)",
+            "UPDATE users SET password = 'ZZ'",
         ] {
             for end in 0..=statement.len() {
-                let shown = hide_in_sql(&statement[..end]);
+                let shown = hide_unless_plain(&statement[..end]);
                 assert!(!shown.contains('Z'), "{shown}");
             }
         }
@@ -233,9 +279,11 @@ mod tests {
         ] {
             assert_eq!(hide_in_sql(&text.replace(HIDDEN, "value")), text);
         }
-        for part in
-            ["PANIC:  could not fsync file \"a\": it's gone", "LOG:  parameter \"work_mem\" changed to \"1\""]
-        {
+        for part in [
+            "LOG:  duration: 1 ms  execute s1: SELECT count(*) FROM t WHERE a IN ('b');",
+            "PANIC:  could not fsync file \"a\": it's gone",
+            "LOG:  parameter \"work_mem\" changed to \"1\"",
+        ] {
             assert_eq!(hide_in_log(part), part);
         }
     }

@@ -258,8 +258,8 @@ fn without_statements(log: &str) -> String {
 mod tests {
     #[test]
     fn a_secret_in_an_old_log_stays_on_its_node() {
-        let log = "1 LOG:  statement: SELECT 'a\n\tb'\n2 LOG:  ready\n";
-        assert_eq!(super::without_secrets(log), "1 LOG:  statement: SELECT '…'\n2 LOG:  ready\n");
+        let log = "1 LOG:  statement: LOAD 'a\n\tb'\n2 LOG:  ready\n";
+        assert_eq!(super::without_secrets(log), "1 LOG:  statement: LOAD '…'\n2 LOG:  ready\n");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::result::{Column, ResultRow, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::{DatabaseName, NodeId, OperatorRole, PartitionMap, SqlError, lookup};
-use quorate_proxy::sql::secrets::hide_in_sql;
+use quorate_proxy::sql::secrets::hide_unless_plain;
 use quorate_proxy::{BackendFacts, SessionControl, SessionFacts, SessionFilter};
 use std::sync::Arc;
 
@@ -185,7 +185,7 @@ fn row(
         facts.backend.map(|(_, pid)| pid.unsigned_abs()).into(),
         backend
             .filter(|_| reader > OperatorRole::Viewer)
-            .map(|backend| one_line(&hide_in_sql(&backend.statement)))
+            .map(|backend| one_line(&hide_unless_plain(&backend.statement)))
             .into(),
     ]
 }
