@@ -410,10 +410,10 @@ async fn nobody_reads_what_no_quorum_has_when_the_postmaster_is_killed() {
         cluster.open(1, &postgres);
         let (reader, writer) = (soon(cluster.connect(entry)).await, soon(cluster.connect(entry)).await);
         postgres.sync_names(NOBODY).await;
-        let looking = tokio::spawn(async move { number(&reader, "select looks()").await });
+        let looking = tokio::spawn(async move { number(&reader, "select looks() for share").await });
         let committing = writing(writer, "insert into t values (1)");
         until_waiting(&postgres, 1, "SyncRep").await;
-        until_backends(&postgres, 1, "state = 'active' and query = 'select looks()'").await;
+        until_backends(&postgres, 1, "state = 'active' and query = 'select looks() for share'").await;
         assert!(is_held(&committing).await && !told.exists(), "nobody sees it while it waits");
         postgres.kill();
         let until = Instant::now() + Duration::from_secs(15);

@@ -78,7 +78,7 @@ async fn a_primary_that_nobody_confirms_releases_nothing() {
         // Once a confirmation has failed, new requests wait at the gate and the next primary answers them.
         let rounds = || cluster.voters.confirmations.load(Ordering::SeqCst);
         let before = rounds();
-        let found = tokio::spawn(async move { number(&seen, "select 1").await });
+        let found = tokio::spawn(async move { number(&seen, "select 1 for share").await });
         until("a failed confirmation is retried", async || rounds() >= before + 2).await;
         let asking = tokio::spawn(async move { number(&client, "select 7").await });
         pause().await;

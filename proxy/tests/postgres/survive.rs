@@ -222,7 +222,8 @@ async fn a_statement_in_flight_fails_as_retryable_or_unknown() {
         );
         inside.batch_execute("begin; select 1").await.unwrap();
         committing.batch_execute("begin; create table c (a int)").await.unwrap();
-        let outside = tokio::spawn(async move { outside.batch_execute("select pg_sleep(60)").await });
+        let outside =
+            tokio::spawn(async move { outside.batch_execute("select pg_sleep(60) for share").await });
         let inside = tokio::spawn(async move {
             let result = inside.batch_execute("select pg_sleep(60)").await;
             inside.batch_execute("rollback").await.unwrap();
@@ -308,9 +309,9 @@ async fn the_wait_for_a_former_gate_is_bounded() {
         let cluster = Cluster::start().await;
         cluster.open(1, &first);
         let client = soon(cluster.connect(2)).await;
-        // The request waits at the held gate.
+        // The request waits at the held gate. It counts as a write, because a read would be repeated.
         cluster.gate(1).hold();
-        let asking = tokio::spawn(async move { number(&client, "select 7").await });
+        let asking = tokio::spawn(async move { number(&client, "select 7 for share").await });
         tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.elect();
         cluster.promote(2);

@@ -80,7 +80,8 @@ impl Cluster {
 }
 
 /// Returns 6 as soon as no [`Blocker`] exists.
-pub const BLOCKABLE: &str = "select 6 from pg_advisory_xact_lock_shared(1)";
+/// `for share` makes a statement count as a write, which the next primary does not repeat.
+pub const BLOCKABLE: &str = "select 6 from pg_advisory_xact_lock_shared(1) for share";
 
 /// Holds advisory lock 1, to keep a statement running while the test acts.
 pub struct Blocker<'a>(&'a Postgres, Client);
