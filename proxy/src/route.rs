@@ -2,7 +2,7 @@
 
 use quorate_model::tenants::{BY_TENANT, SERVER_DATABASE};
 use quorate_model::{
-    Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, Server, ServerId, SqlError,
+    Database, DatabaseId, Epoch, NodeId, PartitionMap, ReplicaId, Server, ServerId, SqlError,
 };
 
 /// Logins that the daemon keeps for itself.
@@ -197,7 +197,7 @@ pub enum PrimaryLocation {
 
 pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocation {
     let Some(database) = map.databases.get(&database) else { return PrimaryLocation::Gone };
-    if database.phase == Phase::Dropping {
+    if database.is_dropping() {
         return PrimaryLocation::Gone;
     }
     if database.is_following() {

@@ -9,8 +9,8 @@ use quorate_model::backups::ArchiveRecord;
 use quorate_model::imports::{IMPORT_STATE, STALLED};
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase,
-    ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
+    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, ReplicaId,
+    ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
@@ -172,7 +172,7 @@ impl ClusterSurvey<'_> {
 
     /// The copies that a commit could reach now.
     pub fn working_copies(&self, database: &Database) -> usize {
-        let counts = |replica: &ReplicaId| database.is_following() || database.current.contains(*replica);
+        let counts = |replica: &ReplicaId| database.counts_copy(*replica);
         database.copies().filter(counts).filter(|replica| self.works(database, *replica)).count()
     }
 
@@ -211,12 +211,9 @@ impl ClusterSurvey<'_> {
         if self.is_dormant(database) {
             return damage.or_else(|| self.of_sleeper(database));
         }
-        if matches!(
-            database.phase,
-            Phase::Creating | Phase::Dropping | Phase::Switching { .. } | Phase::HandingOver { .. }
-        ) {
+        if database.is_in_planned_change() {
             let note = complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default());
-            return damage.filter(|_| database.phase != Phase::Dropping).or(Some(note));
+            return damage.filter(|_| !database.is_dropping()).or(Some(note));
         }
         if let Some(grave) = wraparound.iter().chain(&damage).find(|of| of.severity == Severity::Critical) {
             return Some(grave.clone());
@@ -288,7 +285,7 @@ impl ClusterSurvey<'_> {
     }
 
     fn is_dormant(&self, database: &Database) -> bool {
-        database.is_asleep() || self.map.is_dormant(database, self.now_ms)
+        self.map.is_closed_for_sleep(database, self.now_ms)
     }
 
     fn of_sleeper(&self, database: &Database) -> Option<Complaint> {
@@ -417,7 +414,7 @@ impl ClusterSurvey<'_> {
         if !self.has_majority {
             return "a majority of nodes, for a failover".to_owned();
         }
-        let lacks_primary = database.primary().is_some() || matches!(database.phase, Phase::Electing { .. });
+        let lacks_primary = database.primary().is_some() || database.is_electing();
         if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
             return format!("its primary, because {SUSPENDED}");
         }
@@ -425,19 +422,17 @@ impl ClusterSurvey<'_> {
         let name = self.map.full_name(database);
         let silent = explanation.rows.iter().filter(|row| row.position.is_none());
         let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
-        match database.phase {
-            Phase::QuorumLost { .. } if silent.is_empty() => {
+        match database.has_lost_quorum() {
+            true if silent.is_empty() => {
                 format!("a forced recovery: quorate explain {name}")
             }
-            Phase::QuorumLost { .. } => format!("{}: quorate explain {name}", silent.join(" or ")),
-            _ => format!("its failover: quorate explain {name}"),
+            true => format!("{}: quorate explain {name}", silent.join(" or ")),
+            false => format!("its failover: quorate explain {name}"),
         }
     }
 
     fn missing_copies(&self, database: &Database) -> String {
-        let is_missing = |id: &ReplicaId| {
-            !self.works(database, *id) || !(database.is_following() || database.current.contains(*id))
-        };
+        let is_missing = |id: &ReplicaId| !self.works(database, *id) || !database.counts_copy(*id);
         let describe = |id: ReplicaId| {
             let (replica, name) = (database.replicas.get(&id)?, self.map.name_of(database.node_of(id)?));
             let what = match self.reports.get(&id).map(|report| &report.run) {

@@ -5,7 +5,7 @@ use crate::inspection::{Inspected, Inspection};
 use crate::statement::StatementContext;
 use futures::{StreamExt, stream};
 use quorate_model::settings::BALANCE;
-use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase, SettingOwner, SqlError};
+use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SettingOwner, SqlError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -30,9 +30,7 @@ pub(crate) async fn warn(session: &StatementContext, map: &PartitionMap, databas
     let mut lookups = Vec::new();
     for id in databases {
         let Some(database) = map.databases.get(&id) else { continue };
-        let has_rows =
-            !database.is_following() && !matches!(database.phase, Phase::Creating | Phase::Dropping);
-        if has_rows && unchecked.insert(id, map.full_name(database)).is_none() {
+        if database.is_in_service() && unchecked.insert(id, map.full_name(database)).is_none() {
             lookups.push(async move { (id, tables_of(session.context.as_ref(), map, database).await) });
         }
     }

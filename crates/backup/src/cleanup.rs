@@ -45,7 +45,7 @@ pub async fn run(node: Arc<BackupNode>) {
             ArchiveLife::Written => false,
             // An undrop would continue it.
             ArchiveLife::Ended { until_ms, .. } => {
-                until_ms < now_ms && !map.tenants.dropped.contains_key(&record.id.database)
+                until_ms < now_ms && !map.keeps_dropped(record.id.database)
             }
             ArchiveLife::Deleting { .. } => true,
         };

@@ -5,7 +5,7 @@ use crate::context::{BackupNode, KeptReplica};
 use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, FLUSH_LIMIT, QUICK};
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveNote;
-use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap, Phase};
+use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,7 +20,7 @@ pub fn branch_of(map: &PartitionMap, database: &Database) -> Option<BranchKey> {
 
 /// Its primary has passed a barrier, so its timeline is in every later history (safety:archived-prefix).
 pub fn is_settled(database: &Database) -> bool {
-    matches!(database.phase, Phase::Stable | Phase::Joint)
+    database.is_settled()
 }
 
 /// How far a quorum has the log of a primary here. A lone primary's log is the history, however far it goes.

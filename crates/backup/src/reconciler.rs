@@ -5,7 +5,7 @@ use crate::shipper::Shipper;
 use crate::{metrics, primary};
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{Database, Lsn, PartitionMap, Phase};
+use quorate_model::{Database, Lsn, PartitionMap};
 use quorate_reconfig_agent::instance::{Instance, PROOF_DIRECTORY, PostmasterState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +22,8 @@ const RESERVE_BYTES: u64 = 20 << 30;
 /// The record, while this replica is a part of a database that is in service.
 fn served<'m>(map: &'m PartitionMap, instance: &Instance) -> Option<&'m Database> {
     let database = map.databases.get(&instance.database())?;
-    let is_served =
-        !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following | Phase::Asleep);
-    (is_served && database.copies().any(|replica| replica == instance.replica())).then_some(database)
+    (database.may_archive() && database.copies().any(|replica| replica == instance.replica()))
+        .then_some(database)
 }
 
 /// Runs until it is dropped.

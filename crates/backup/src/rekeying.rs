@@ -22,8 +22,8 @@ impl Backups {
             let rewrap = move || -> ArchiveResult<_> {
                 let all = Keyring::derived_from_all(cluster_keys.iter().rev())?;
                 let current = Keyring::derived_from_all(cluster_keys.iter().take(1))?;
-                let is_kept = |id| map.databases.contains_key(id) || map.tenants.dropped.contains_key(id);
-                let archives = map.backups.all().map(|record| (&record.place, is_kept(&record.id.database)));
+                let is_kept = |id| map.lifecycle(id).is_some();
+                let archives = map.backups.all().map(|record| (&record.place, is_kept(record.id.database)));
                 let restores = map.backups.restores.values().map(|restore| (&restore.source, false));
                 let mut pairs = BTreeMap::new();
                 let mut closed = Vec::new();

@@ -15,7 +15,7 @@ use quorate_archive::log::archiver::{Archiver, FlushedLog};
 use quorate_archive::names::moment;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveContents, ArchiveLife, ArchiveNote, ArchiveRecord};
-use quorate_model::{Command, Database, EventKind, Lsn, PartitionMap, Phase, Timeline};
+use quorate_model::{Command, Database, EventKind, Lsn, PartitionMap, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -208,7 +208,7 @@ impl Shipper {
         let mut watch = self.node.parts.map.watch();
         let is_back = |map: &Arc<PartitionMap>| match map.tenants.dropped.get(&id) {
             Some(now) => now.number != dropped.number,
-            None => map.databases.get(&id).is_some_and(|database| database.phase != Phase::Dropping),
+            None => map.database_exists(id),
         };
         tokio::select! {
             _ = timeout(DROP_LIMIT, self.finish_dropped(&map, &dropped.record, dropped.at_ms)) => {}

@@ -2,7 +2,7 @@
 
 use crate::layout::{Layout, NodeState, Step};
 use crate::rules::{Objection, Strictness, promotion};
-use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, Phase, ReplicaState, StepAction, StepReason};
+use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, ReplicaState, StepAction, StepReason};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ impl Layout<'_> {
         let entry = &self.databases[database];
         let others = entry.nodes_but(node);
         // A change of voters ends without this node, as when its former primary has just become a voter again.
-        let is_joining = |record: &Database| record.phase == Phase::Joint && record.operation.is_none();
+        let is_joining = |record: &Database| record.is_changing_voters() && record.operation.is_none();
         if let Some(busy) =
             self.why_busy(database).filter(|_| !self.map.databases.get(&entry.id).is_some_and(is_joining))
         {

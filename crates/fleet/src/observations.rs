@@ -1,7 +1,7 @@
 //! What the map does not know: which nodes answer, how full their disks are, and how the copies are doing.
 
 use quorate_model::{
-    Database, DatabaseId, DiskReport, DiskState, InstanceRole, NodeId, PartitionMap, Phase, ReplicaId,
+    Database, DatabaseId, DiskReport, DiskState, InstanceRole, NodeId, PartitionMap, ReplicaId,
     ReplicaReport, RunState,
 };
 use std::collections::BTreeMap;
@@ -100,7 +100,7 @@ fn condition(database: &Database, id: ReplicaId, report: Option<&ReplicaReport>)
         false => (is_member || database.is_following()) && follows(database, report),
     });
     let has_no_data = report.is_none_or(|report| matches!(report.run, RunState::Absent | RunState::Building));
-    match has_no_data && !is_member && database.phase != Phase::Dropping {
+    match has_no_data && !is_member && !database.is_dropping() {
         true => Some(CopyCondition::Building),
         false => (!is_ready).then_some(CopyCondition::Unwell),
     }

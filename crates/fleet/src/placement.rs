@@ -6,7 +6,7 @@ use crate::observations::CopyCondition;
 use crate::rules::{Objection, Strictness, promotion};
 use quorate_model::postgres::TESTED_MAJORS;
 use quorate_model::promises::Promised;
-use quorate_model::{Database, DatabaseId, NodeId, Objective, Phase};
+use quorate_model::{Database, DatabaseId, NodeId, Objective};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -278,7 +278,7 @@ impl Layout<'_> {
         let is_usable =
             |node: &usize| !matches!(self.nodes[*node].state, NodeState::Down | NodeState::Impaired);
         let kept: Vec<usize> = entry.nodes.iter().copied().filter(is_usable).collect();
-        let is_short = kept.len() < database.copies as usize && database.phase != Phase::Dropping;
+        let is_short = kept.len() < database.copies as usize && !database.is_dropping();
         (is_short && self.best_place(entry, &kept, Strictness::All, |_| Some(0)).is_none()).then(|| {
             let why = self.why_no_place(entry, &kept);
             format!("{} of {} replicas, and no place for another: {why}", kept.len(), database.copies)

@@ -8,9 +8,7 @@ use crate::state::second_best;
 use quorate_clock::unix_ms;
 use quorate_model::regions::news::{ForcedCopy, GeoCommand};
 use quorate_model::regions::servers::GeoServer;
-use quorate_model::{
-    Command, CommandError, Configuration, Database, Lsn, PartitionMap, Phase, ServerId, SqlError,
-};
+use quorate_model::{Command, CommandError, Configuration, Database, Lsn, PartitionMap, ServerId, SqlError};
 use quorate_partition_map::MapError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,8 +130,7 @@ pub async fn switch(node: &GeoNode, server: ServerId) -> Result<(), SqlError> {
     let ended = async {
         watch.wait_for(|map| map.geo(server).is_none_or(has_ended)).await.ok()?.geo(server).cloned()
     };
-    let is_set_apart =
-        |of: &Database| node.map().tenants.dropped.get(&of.id).is_some_and(|kept| kept.is_surplus());
+    let is_set_apart = |of: &Database| node.map().keeps_surplus(of.id);
     match timeout(DRAIN_LIMIT + ANSWER_LIMIT, ended).await.ok().flatten() {
         Some(geo) if map.geo_databases(server).any(is_set_apart) => {
             Err(SqlError::wrong_state(format!("a failover was forced in {} before the switch had ended", geo.region))
@@ -177,10 +174,8 @@ pub async fn force(node: &GeoNode, server: ServerId) -> Result<Vec<ForcedDatabas
     };
     node.propose("force", command).await.map_err(sql_error)?;
     let is_open = |map: &Arc<PartitionMap>| {
-        map.geo_databases(server).all(|of| {
-            matches!(of.phase, Phase::Stable | Phase::Joint | Phase::Creating)
-                || map.is_dormant(of, quorate_clock::unix_ms())
-        })
+        map.geo_databases(server)
+            .all(|of| of.is_settled() || of.is_creating() || map.is_dormant(of, quorate_clock::unix_ms()))
     };
     let _ = timeout(OPEN_LIMIT, async { node.link.map.watch().wait_for(is_open).await.is_ok() }).await;
     let after = node.map();

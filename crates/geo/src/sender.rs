@@ -12,7 +12,7 @@ use quorate_archive::store::ListedFile;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::WakeCause;
 use quorate_model::usage::UsageCounter;
-use quorate_model::{Database, DatabaseId, Lsn, PartitionMap, Phase, Timeline};
+use quorate_model::{Database, DatabaseId, Lsn, PartitionMap, Timeline};
 use quorate_reconfig_agent::instance::Instance;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -32,9 +32,9 @@ fn later(why: impl ToString) -> RegionResponse {
 
 /// The WAL that every later primary has, but for a last record that is not whole (safety:archived-prefix).
 fn settled(node: &GeoNode, database: &Database) -> Option<(Timeline, Lsn)> {
-    match database.phase {
-        Phase::HandingOver { end } => Some((end.timeline, end.lsn)),
-        Phase::Stable | Phase::Joint | Phase::Switching { .. } if !database.is_read_only() => {
+    match database.handover_end() {
+        Some(end) => Some((end.timeline, end.lsn)),
+        None if database.has_confirmed_primary() && !database.is_read_only() => {
             let present = database.lineage.last()?;
             let end = node.parts.agent.quorum_end(database.id, database.epoch.term())?;
             Some((present.timeline, end.max(present.start_lsn)))

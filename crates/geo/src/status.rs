@@ -8,7 +8,7 @@ use crate::wire::{CopySummary, GeoLag, RegionRequest, RegionResponse, printable}
 use quorate_clock::unix_ms;
 use quorate_model::regions::servers::{GeoServer, WHOLE_UNTIL};
 use quorate_model::tenants::SERVER_DATABASE;
-use quorate_model::{Database, PartitionMap, Phase, Server};
+use quorate_model::{Database, PartitionMap, Server};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -196,7 +196,7 @@ pub async fn rows(node: &GeoNode) -> Vec<GeoRow> {
             detail,
         };
         let first = rows.len();
-        for database in map.databases_of(server.id).filter(|database| database.phase != Phase::Dropping) {
+        for database in map.databases_of(server.id).filter(|database| !database.is_dropping()) {
             let copies =
                 match (map.geo_of(database), theirs.get(geo.region.as_str()).filter(|_| !geo.follows())) {
                     (None, _) => None,

@@ -4,7 +4,7 @@ use super::board::Board;
 use super::exchange;
 use super::siblings::{PrimaryUse, UseReport};
 use quorate_clock::boot_now;
-use quorate_model::{NodeId, PartitionMap, Phase, ServerId, Term};
+use quorate_model::{NodeId, PartitionMap, ServerId, Term};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_throttle::Resource;
@@ -48,8 +48,7 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
                 let report = UseReport { primaries: asleep.collect(), sessions: None };
                 board.with_siblings(|siblings| siblings.record(board.node, report, boot_now() / 1_000_000));
             }
-            let exists =
-                |id| known.databases.get(&id).is_some_and(|database| database.phase != Phase::Dropping);
+            let exists = |id| known.database_exists(id);
             board.with_siblings(|siblings| siblings.retain(exists, boot_now() / 1_000_000));
         }
         let mut has_budgets = false;
@@ -67,9 +66,7 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
                 wal_rate,
             })
         });
-        primaries.retain(|primary| {
-            known.databases.get(&primary.database).is_some_and(|database| database.phase != Phase::Dropping)
-        });
+        primaries.retain(|primary| known.database_exists(primary.database));
         let empty = || UseReport { primaries: Vec::new(), sessions: is_whole.then(Vec::new) };
         let mut reports: BTreeMap<NodeId, UseReport> = BTreeMap::new();
         for mut primary in primaries {

@@ -3,7 +3,7 @@
 use crate::context::Tenancy;
 use crate::errors::Outcome;
 use futures::StreamExt;
-use quorate_model::{Database, DatabaseId, Phase, ServerId, SqlError};
+use quorate_model::{Database, DatabaseId, ServerId, SqlError};
 use quorate_transport::{CallError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub enum TenancyRequest {
 
 /// Whether the database takes logins, or will again.
 pub fn is_in_service(database: &Database) -> bool {
-    !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following)
+    database.is_in_service()
 }
 
 impl Tenancy {
@@ -53,7 +53,7 @@ impl Tenancy {
         let body = encode(&(database, request));
         loop {
             let map = self.map();
-            let record = map.databases.get(&database).filter(|record| record.phase != Phase::Dropping);
+            let record = map.databases.get(&database).filter(|record| !record.is_dropping());
             let record = record.ok_or_else(|| SqlError::unknown_database("the database has been dropped"))?;
             let left = until.saturating_duration_since(Instant::now());
             if record.is_asleep() {

@@ -15,7 +15,7 @@ use quorate_model::tenants::{
 };
 use quorate_model::{
     Command, CommandResult, Database, DatabaseId, DatabaseName, Facts, OperationId, OperationState,
-    PartitionMap, Phase, Server, SqlError, TenantCommand,
+    PartitionMap, Server, SqlError, TenantCommand,
 };
 use quorate_proxy::SessionFilter;
 use quorate_proxy::sql::server::DatabaseStatement;
@@ -207,8 +207,7 @@ impl StatementRun<'_> {
             self.end_of(operation).await?;
             map = self.tenancy.map();
         }
-        let found =
-            map.database_named(&self.server.name, name).filter(|database| database.phase != Phase::Dropping);
+        let found = map.database_named(&self.server.name, name).filter(|database| !database.is_dropping());
         found.cloned().ok_or_else(|| missing(name))
     }
 

@@ -7,7 +7,7 @@ use crate::gate::Gate;
 use crate::rpc::{ProxyRequest, ProxyResponse, answer, local_sessions};
 use crate::session_facts::SessionFilter;
 use futures::StreamExt;
-use quorate_model::{NodeId, Phase, Term};
+use quorate_model::{NodeId, Term};
 use quorate_throttle::{Level, Resource, Verdict};
 use quorate_transport::{Service, encode};
 use std::collections::BTreeSet;
@@ -119,9 +119,7 @@ impl ProxyContext {
         let Some(budget) = gate.allowance.budget(Term::Sessions) else { return Ok(()) };
         let map = self.map.borrow().clone();
         let Some(own) = map.databases.get(&gate.database()) else { return Ok(()) };
-        let oldest = map.databases_of(own.server).find(|database| {
-            !matches!(database.phase, Phase::Creating | Phase::Dropping) && database.primary().is_some()
-        });
+        let oldest = map.databases_of(own.server).find(|database| database.primary().is_some());
         let mut counted = None;
         if let Some((database, node)) = oldest.and_then(|oldest| Some((oldest.id, oldest.primary_node()?))) {
             if node != self.config.node {

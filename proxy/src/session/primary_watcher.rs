@@ -124,7 +124,7 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     fn is_surplus(&self) -> bool {
-        self.map.borrow().tenants.dropped.get(&self.database).is_some_and(|kept| kept.is_surplus())
+        self.map.borrow().keeps_surplus(self.database)
     }
 
     fn locate(&mut self) -> PrimaryLocation {

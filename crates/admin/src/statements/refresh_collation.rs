@@ -11,7 +11,8 @@ impl AdminStatement for RefreshCollation {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
-        let primary = super::show_databases::shown_primary(database)
+        let primary = database
+            .designated_primary()
             .and_then(|id| database.node_of(id))
             .zip(map.database_major(database.id));
         let facts =

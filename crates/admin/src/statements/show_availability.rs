@@ -7,7 +7,7 @@ use crate::result::{Column, ResultRow, StatementResult, boolean, float, int, tex
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::availability::{Interruption, MONTHS_KEPT, Month, MonthFigures};
-use quorate_model::{Database, DatabaseName, EventKind, PartitionMap, Phase, Server, SqlError, lookup};
+use quorate_model::{Database, DatabaseName, EventKind, PartitionMap, Server, SqlError, lookup};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -126,9 +126,7 @@ impl Scope {
         };
         let servers = map.servers.values().filter(|s| server.is_none_or(|name| *name == s.name));
         let mut chosen: BTreeMap<_, _> = servers.map(|s| (s.id, (s, Vec::new()))).collect();
-        for database in
-            databases.into_iter().filter(|d| !matches!(d.phase, Phase::Dropping | Phase::Following))
-        {
+        for database in databases.into_iter().filter(|d| d.is_served_here()) {
             chosen.entry(database.server).and_modify(|(_, own)| own.push(database));
         }
         let mut chosen: Vec<_> = chosen.into_values().collect();

@@ -4,9 +4,7 @@ use super::StatementSpec;
 use crate::result::{Column, ResultRow, ResultValue, boolean, int, text};
 use crate::statement::StatementContext;
 use quorate_fleet::Layout;
-use quorate_model::{
-    Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, SqlError, postgres,
-};
+use quorate_model::{Database, GateReport, PartitionMap, ReplicaId, ReplicaReport, SqlError, postgres};
 use std::collections::BTreeMap;
 
 pub const SPEC: StatementSpec =
@@ -50,12 +48,6 @@ async fn show_databases(session: &StatementContext) -> Result<Vec<ResultRow>, Sq
     Ok(map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect())
 }
 
-/// The primary, or the designated one during creation and sleep. `None` during an election.
-pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
-    database.primary().or(matches!(database.phase, Phase::Creating | Phase::Asleep | Phase::Waking)
-        .then_some(database.current.primary))
-}
-
 fn row(
     map: &PartitionMap,
     database: &Database,
@@ -63,12 +55,12 @@ fn row(
     layout: &Layout<'_>,
 ) -> ResultRow {
     let name_of = |replica| database.node_of(replica).map(|n| map.name_of(n));
-    let primary = shown_primary(database);
+    let primary = database.designated_primary();
     let report = primary.and_then(|p| reports.get(&p));
     let open = report.is_some_and(|r| is_open(database, r.gate));
     let secondaries: Vec<String> = database
         .copies()
-        .filter(|r| (database.is_following() || database.current.contains(*r)) && Some(*r) != primary)
+        .filter(|r| database.counts_copy(*r) && Some(*r) != primary)
         .filter_map(name_of)
         .collect();
     vec![

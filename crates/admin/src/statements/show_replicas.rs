@@ -1,7 +1,6 @@
 //! `SHOW REPLICAS`: every replica, as its node currently reports it.
 
 use super::StatementSpec;
-use super::show_databases::shown_primary;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
@@ -58,7 +57,7 @@ async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, Sql
 fn role(database: &Database, replica: ReplicaId) -> &'static str {
     if database.is_following() {
         "follower"
-    } else if shown_primary(database) == Some(replica) {
+    } else if database.designated_primary() == Some(replica) {
         "primary"
     } else if database.members().contains(&replica) {
         "secondary"

@@ -1,7 +1,6 @@
 //! `SHOW STATUS`: the cluster in one row, and a row for each problem.
 
 use super::StatementSpec;
-use super::show_databases::shown_primary;
 use crate::checks;
 use crate::context::AdminContext;
 use crate::fleet::{inspect_all, survey};
@@ -220,7 +219,7 @@ fn complaints(survey: &ClusterSurvey<'_>) -> Vec<(Severity, ResultRow)> {
     for database in map.databases.values() {
         let Some(complaint) = survey.of_database(database) else { continue };
         let primary =
-            shown_primary(database).and_then(|id| database.node_of(id)).map(|node| map.name_of(node));
+            database.designated_primary().and_then(|id| database.node_of(id)).map(|node| map.name_of(node));
         let copies = format!("{}/{}", survey.working_copies(database), database.copies);
         rows.push(row("database", map.full_name(database), complaint, primary, Some(copies)));
     }

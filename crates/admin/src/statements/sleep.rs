@@ -5,7 +5,7 @@ use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
-use quorate_model::{Command, Database, DatabaseName, Phase, SqlError, lookup};
+use quorate_model::{Command, Database, DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -88,7 +88,7 @@ impl AdminStatement for WakeDatabase {
         loop {
             let map = maps.borrow_and_update().clone();
             let database = lookup::database(&map, &self.0)?;
-            if matches!(database.phase, Phase::Stable | Phase::Joint | Phase::Following) {
+            if database.is_settled() || database.is_following() {
                 return Ok(StatementResult::Done("WAKE DATABASE"));
             }
             if Instant::now() >= until {

@@ -166,5 +166,5 @@ impl AdminStatement for Switchover {
 const PASSING_NAMES: [&str; 4] = ["joint", "electing", "promoting", "switching"];
 
 fn is_passing(database: &Database) -> bool {
-    database.operation.is_none() && PASSING_NAMES.contains(&database.phase.name())
+    database.operation.is_none() && database.is_reconfiguring()
 }

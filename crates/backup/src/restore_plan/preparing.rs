@@ -145,7 +145,7 @@ pub(super) fn replaced_by<'m>(
         (goal, Some(holder)) => {
             let error = SqlError::from(CommandError::AlreadyExists(format!("database \"{target}\"")));
             let is_unnamed = *goal == RestoreGoal::Unnamed || !matches!(request.origin, RestoreOrigin::Named);
-            Err(match holder.operation.filter(|_| holder.phase == quorate_model::Phase::Dropping) {
+            Err(match holder.operation.filter(|_| holder.is_dropping()) {
                 Some(dropping) => {
                     error.hint(format!("It is being dropped. WAIT OPERATION {dropping}, and try again."))
                 }

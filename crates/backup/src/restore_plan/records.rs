@@ -35,7 +35,5 @@ fn recency(record: &ArchiveRecord) -> (u64, u64) {
 }
 
 pub fn is_dropped(map: &PartitionMap, record: &ArchiveRecord) -> bool {
-    map.databases
-        .get(&record.id.database)
-        .is_none_or(|database| database.phase == quorate_model::Phase::Dropping)
+    !map.database_exists(record.id.database)
 }

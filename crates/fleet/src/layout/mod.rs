@@ -7,8 +7,8 @@ use crate::settings::{FleetSettings, RESERVED_DISK_FACT};
 use load::{Scales, add};
 use quorate_model::promises::{CORES_FACT, Promised};
 use quorate_model::{
-    Database, DatabaseId, NodeId, NodeRecord, OperationKind, PartitionMap, Phase, PlanStep, ServerId,
-    StepAction, StepReason,
+    Database, DatabaseId, NodeId, NodeRecord, OperationKind, PartitionMap, PlanStep, ServerId, StepAction,
+    StepReason,
 };
 use std::collections::BTreeMap;
 
@@ -137,7 +137,7 @@ impl<'a> Layout<'a> {
         };
         let mut kinds = BTreeMap::from([((None, None, None), 0)]);
         let well = DatabaseObservation::default();
-        for database in map.databases.values().filter(|database| database.phase != Phase::Dropping) {
+        for database in map.databases.values().filter(|database| !database.is_dropping()) {
             let needs = map.database_fact(database.id, quorate_model::needs::NEEDS);
             let kind = (map.database_major(database.id), map.database_collations(database.id), needs);
             let kind = number(&mut kinds, kind);
@@ -170,8 +170,7 @@ impl<'a> Layout<'a> {
         let is_following = database.is_following();
         let promises =
             [!is_following, false].map(|is_primary| Promised::default().plus(&objective, is_primary));
-        let is_idle = (matches!(database.phase, Phase::Stable | Phase::Asleep) || is_following)
-            && database.operation.is_none();
+        let is_idle = database.is_at_rest();
         let entry = DatabaseEntry {
             id: database.id,
             server: database.server,

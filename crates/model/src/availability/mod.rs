@@ -12,7 +12,7 @@ pub use history::{Downtime, Interruption, InterruptionCause, MAX_INTERRUPTIONS};
 pub use month::{MONTHS_KEPT, Month};
 
 use crate::shared::ChunkedMap;
-use crate::{Database, DatabaseId, Phase, ServerId};
+use crate::{Database, DatabaseId, ServerId};
 use history::InterruptionLog;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -92,7 +92,7 @@ impl Availability {
     }
 
     fn measured_since(&self, database: &Database) -> Option<u64> {
-        let exists = !matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following);
+        let exists = database.is_in_service();
         self.databases.get(&database.id).map(|log| log.since_ms).or(self.since_ms).filter(|_| exists)
     }
 

@@ -2,7 +2,7 @@
 
 use crate::backups::settings::{ArchivePolicy, ArchiveSetting, NONE};
 use crate::tenants::SERVER_DATABASE;
-use crate::{Database, DatabaseId, Facts, PartitionMap, Phase, ServerId};
+use crate::{Database, DatabaseId, Facts, PartitionMap, ServerId};
 
 impl PartitionMap {
     pub fn archive_policy(&self, database: &Database) -> ArchivePolicy<'_> {
@@ -54,10 +54,10 @@ impl PartitionMap {
     /// Why a restored database must not take the place that it was meant for.
     pub fn objection_to_replacing(&self, restored: DatabaseId) -> Option<&'static str> {
         let replacement = self.backups.restores.get(&restored)?.replaces.as_ref()?;
-        match self.databases.get(&replacement.database).map(|database| &database.phase) {
-            None | Some(Phase::Dropping) => Some("the database that it was to replace has been dropped"),
-            Some(Phase::Stable | Phase::Joint | Phase::Switching { .. } | Phase::Asleep)
-                if replacement.only_if_lost =>
+        match self.databases.get(&replacement.database).filter(|database| !database.is_dropping()) {
+            None => Some("the database that it was to replace has been dropped"),
+            Some(database)
+                if replacement.only_if_lost && (database.has_confirmed_primary() || database.is_asleep()) =>
             {
                 Some("the database is open again, and nothing had to be given up")
             }

@@ -3,7 +3,7 @@
 use crate::regions::news::{DatabaseManifest, ServerManifest, ServerNews};
 use crate::regions::servers::{GeoServer, HandoverEnd, HandoverEnds, OFF, ORIGIN, WHOLE_UNTIL};
 use crate::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
-use crate::{Database, Facts, PartitionMap, Phase, Server, ServerId, SettingOwner, objective, settings};
+use crate::{Database, Facts, PartitionMap, Server, ServerId, SettingOwner, objective, settings};
 use std::collections::BTreeMap;
 
 /// The entries of a history that an offer has. A replica that is further behind is rebuilt.
@@ -37,7 +37,7 @@ impl PartitionMap {
     pub fn geo_of(&self, database: &Database) -> Option<&GeoServer> {
         self.geo(database.server).filter(|geo| match geo.follows() {
             true => database.is_following(),
-            false => database.phase != Phase::Dropping && !self.is_geo_off(database),
+            false => !database.is_dropping() && !self.is_geo_off(database),
         })
     }
 
@@ -56,16 +56,6 @@ impl PartitionMap {
         self.databases_of(server).filter(|database| self.geo_of(database).is_some())
     }
 
-    /// Whether the database is to stop for a planned switch.
-    pub fn is_draining(&self, database: &Database) -> bool {
-        self.geo_of(database).is_some_and(GeoServer::is_draining)
-    }
-
-    /// Whether it must not serve until the other region has answered (safety:returns-closed).
-    pub fn is_closed(&self, database: &Database) -> bool {
-        self.geo_of(database).is_some_and(GeoServer::is_closed)
-    }
-
     /// Names one history of a database in both regions. A forced recovery begins another.
     pub fn geo_id(&self, database: &Database) -> String {
         let own = || format!("{}/{}", self.cluster.unwrap_or_default(), database.id);
@@ -76,7 +66,7 @@ impl PartitionMap {
     /// `None` until all databases of a planned switch have stopped.
     pub fn handover_ends(&self, server: ServerId) -> Option<HandoverEnds> {
         let end = |database: &Database| {
-            let Phase::HandingOver { end } = database.phase else { return None };
+            let end = database.handover_end()?;
             let lineage = database.lineage[database.lineage.len().saturating_sub(OFFERED_LINEAGE)..].to_vec();
             Some((self.geo_id(database), HandoverEnd { lsn: end.lsn, epoch: database.epoch, lineage }))
         };
@@ -96,12 +86,12 @@ impl PartitionMap {
     }
 
     pub fn server_news(&self, server: &Server, geo: &GeoServer, databases: &[&Database]) -> ServerNews {
-        let named = databases.iter().filter(|database| {
-            database.phase != Phase::Dropping && self.lasting_name(database) == database.name
-        });
+        let named = databases
+            .iter()
+            .filter(|database| !database.is_dropping() && self.lasting_name(database) == database.name);
         let is_shared = |database: &Database| self.geo_of(database).is_some();
         let (copied, uncopied): (Vec<&Database>, Vec<&Database>) =
-            named.partition(|database| is_shared(database) && database.phase != Phase::Creating);
+            named.partition(|database| is_shared(database) && !database.is_creating());
         let whole = |database: &&Database| {
             Some((self.geo_id(database), self.database_value(database.id, &WHOLE_UNTIL)?))
         };

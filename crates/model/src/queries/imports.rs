@@ -6,7 +6,6 @@ use crate::backups::settings::ArchiveSetting;
 use crate::facts::FactKey;
 use crate::objective::FACT_PREFIX;
 use crate::settings::LOGICAL;
-use crate::tenants::REFUSES_LOGINS;
 use crate::{Database, DatabaseId, Facts, PartitionMap};
 
 pub use crate::tenants::CutoverStep;
@@ -31,20 +30,6 @@ pub const SUBSCRIPTION: &str = "quorate_import";
 pub const SUBSCRIBER: &str = "quorate import";
 
 impl PartitionMap {
-    pub fn is_importing(&self, database: DatabaseId) -> bool {
-        self.database_fact(database, IMPORT_SOURCE).is_some()
-    }
-
-    pub fn is_frozen(&self, database: DatabaseId) -> bool {
-        self.database_value(database, &FROZEN_UNTIL).is_some()
-    }
-
-    /// Whether sessions that are logged in get new backends.
-    pub fn gives_backends(&self, database: DatabaseId) -> bool {
-        let is_replaced = self.tenants.dropped.contains_key(&database) && self.upgrade_of(database).is_some();
-        !self.is_frozen(database) && !is_replaced && !self.has_flag(database, &REFUSES_LOGINS)
-    }
-
     /// The facts that hold a database's own settings and parameters.
     pub fn setting_facts(&self, database: DatabaseId) -> Facts {
         let is_setting = |name: &str| {

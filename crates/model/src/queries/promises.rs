@@ -3,7 +3,7 @@
 use crate::facts::FactKey;
 use crate::objective::{FACT_PREFIX, TIER, built_in};
 use crate::settings::BUDGET_STORAGE;
-use crate::{Database, Facts, NodeId, Objective, PartitionMap, Phase, ServerId, Term, Unit};
+use crate::{Database, Facts, NodeId, Objective, PartitionMap, ServerId, Term, Unit};
 use std::collections::BTreeMap;
 
 /// Facts of a node: thousandths of processors, and bytes of memory and of the replicas' disk.
@@ -81,7 +81,7 @@ impl PartitionMap {
 
     pub fn promised(&self) -> BTreeMap<NodeId, Promised> {
         let mut all: BTreeMap<NodeId, Promised> = BTreeMap::new();
-        for database in self.databases.values().filter(|database| database.phase != Phase::Dropping) {
+        for database in self.databases.values().filter(|database| !database.is_dropping()) {
             let objective = self.objective(database);
             for (id, replica) in &database.replicas {
                 let promised = all.entry(replica.node).or_default();
@@ -94,7 +94,7 @@ impl PartitionMap {
     /// One node's entry of [`PartitionMap::promised`].
     pub fn promised_on(&self, node: NodeId) -> Promised {
         let mut promised = Promised::default();
-        for database in self.databases.on_node(node).filter(|database| database.phase != Phase::Dropping) {
+        for database in self.databases.on_node(node).filter(|database| !database.is_dropping()) {
             let objective = self.objective(database);
             for (id, _) in database.replicas.iter().filter(|(_, replica)| replica.node == node) {
                 promised = promised.plus(&objective, *id == database.current.primary);

@@ -7,8 +7,7 @@ use crate::facts::FactKey;
 use crate::promises::MEMORY_FACT;
 use crate::settings::{AWAKE_MEMORY, MEMORY, SCRUB_INTERVAL, SLEEP_AFTER};
 use crate::{
-    Command, Database, DatabaseChange, DatabaseId, Facts, Lsn, NodeId, PartitionMap, Phase, SettingOwner,
-    parameters,
+    Command, Database, DatabaseChange, DatabaseId, Facts, Lsn, NodeId, PartitionMap, SettingOwner, parameters,
 };
 
 pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
@@ -69,25 +68,11 @@ impl PartitionMap {
 
     /// Changes with the server's roles and list of databases, which each of its databases follows.
     pub fn server_signature(&self, database: &Database) -> u64 {
-        let listed = self.databases_of(database.server).filter(|other| other.phase != Phase::Creating);
+        let listed = self.databases_of(database.server).filter(|other| !other.is_creating());
         let roles = self.tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
         let parts = listed.map(|other| (other.id.to_string(), other.name.clone()));
         let extensions = self.allowed_extensions(SettingOwner::Database(database)).join(",");
         parameters::digest(&parts.chain([(roles.to_string(), extensions)]).collect())
-    }
-
-    /// Whether it is closed only because it sleeps, falls asleep or wakes.
-    pub fn is_dormant(&self, database: &Database, now_ms: u64) -> bool {
-        match database.phase {
-            Phase::Asleep => {
-                self.waits_for_memory(database, now_ms).is_none_or(|waited_ms| waited_ms < WAKE_LIMIT_MS)
-            }
-            Phase::Switching { .. } => database.is_falling_asleep(),
-            Phase::Waking | Phase::Electing { .. } | Phase::Promoting { .. } => self
-                .database_value(database.id, &WOKEN_AT)
-                .is_some_and(|at_ms| now_ms < at_ms + WAKE_LIMIT_MS),
-            _ => false,
-        }
     }
 
     /// Of a database that sleeps.
@@ -160,9 +145,7 @@ impl PartitionMap {
 
     /// The memory that counts as used on a node, and its limit.
     pub fn awake_memory(&self, node: NodeId) -> (u64, u64) {
-        let is_awake = |database: &&Database| {
-            !matches!(database.phase, Phase::Asleep | Phase::Following | Phase::Dropping)
-        };
+        let is_awake = |database: &&Database| database.uses_awake_memory();
         let used = self.databases.on_node(node).filter(is_awake).map(|database| self.awake_bytes(database));
         let set = self.setting(SettingOwner::Cluster, &AWAKE_MEMORY).text.parse().unwrap_or(u64::MAX);
         (

@@ -319,19 +319,6 @@ impl Database {
         self.current.is_lone() && !self.current.is_single() && !self.is_following()
     }
 
-    /// Whether another region owns it.
-    pub fn is_following(&self) -> bool {
-        self.phase == Phase::Following
-    }
-
-    pub fn is_asleep(&self) -> bool {
-        self.phase == Phase::Asleep
-    }
-
-    pub fn is_falling_asleep(&self) -> bool {
-        matches!(self.phase, Phase::Switching { to, .. } if to == Some(self.current.primary))
-    }
-
     /// Invariants of the record itself (safety:valid-configuration). Checked after every change.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.is_following() {

@@ -1,6 +1,6 @@
 //! Records the major and the collations of databases that were created before the map held them.
 
-use quorate_model::{Command, Database, NodeId, PartitionMap, Phase};
+use quorate_model::{Command, Database, NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::data_major;
@@ -37,6 +37,6 @@ pub(super) async fn record(handle: MapHandle, node: NodeId, agent: Agent) {
 
 fn unrecorded(map: &PartitionMap, node: NodeId) -> impl Iterator<Item = &Database> {
     map.databases.on_node(node).filter(move |d| {
-        d.phase == Phase::Stable && d.primary_node() == Some(node) && map.database_major(d.id).is_none()
+        d.is_stable() && d.primary_node() == Some(node) && map.database_major(d.id).is_none()
     })
 }

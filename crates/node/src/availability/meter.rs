@@ -3,7 +3,7 @@
 use super::observation::Observation;
 use quorate_model::availability::{Interruption, InterruptionCause};
 use quorate_model::sleep::WAKE_LIMIT_MS;
-use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase};
+use quorate_model::{Database, DatabaseId, NodeId, PartitionMap};
 use std::collections::{BTreeMap, VecDeque};
 
 /// An interruption is told before its end once it has been seen for this long.
@@ -72,7 +72,7 @@ impl Meter {
     ) {
         local.for_each(|database| _ = self.witnesses.entry(database).or_default());
         self.witnesses.retain(|id, witness| {
-            let Some(database) = map.databases.get(id).filter(|d| d.phase != Phase::Dropping) else {
+            let Some(database) = map.databases.get(id).filter(|d| !d.is_dropping()) else {
                 return false;
             };
             if was_suspended && witness.writable_since_ms.is_some() {

@@ -93,7 +93,7 @@ impl Measurement {
             self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
             self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
                 // Like one that is being created, it opens without having been interrupted.
-                if database.is_asleep() || known.is_dormant(database, now_ms) {
+                if known.is_closed_for_sleep(database, now_ms) {
                     return observation::Observation::Creating;
                 }
                 let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));

@@ -1,7 +1,7 @@
 //! What one node can tell about a database at one moment.
 
 use quorate_model::availability::InterruptionCause;
-use quorate_model::{Database, NodeId, Phase, ReplicaId, ReplicaState};
+use quorate_model::{Database, NodeId, ReplicaId, ReplicaState};
 use quorate_reconfig_agent::agent::ReplicaPulse;
 
 /// An older grant may date from an earlier time as a voter.
@@ -33,23 +33,21 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
     let is_primary = database.node_of(database.current.primary) == Some(me);
     let serving = evidence.pulse.filter(|pulse| pulse.leads && evidence.is_open);
     // The gate comes before the phase, because this node's map may be behind.
-    let cause = match (serving, &database.phase) {
+    let cause = match serving {
         // The owner measures a database that is in two regions.
-        (_, Phase::Creating | Phase::Following) => return Observation::Creating,
-        (Some(_), _) if database.is_read_only() => InterruptionCause::ForcedRecovery,
-        (Some(pulse), _) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
-        (Some(pulse), _) if pulse.is_disk_unwritable => InterruptionCause::Disk,
-        (Some(_), _) => return Observation::Writable,
-        (None, Phase::Stable | Phase::Joint | Phase::Switching { .. }) if !is_primary => {
+        _ if database.is_creating() || database.is_following() => return Observation::Creating,
+        Some(_) if database.is_read_only() => InterruptionCause::ForcedRecovery,
+        Some(pulse) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
+        Some(pulse) if pulse.is_disk_unwritable => InterruptionCause::Disk,
+        Some(_) => return Observation::Writable,
+        None if database.has_confirmed_primary() && !is_primary => {
             let heard_ago_ms = evidence.granted_ago_ms.filter(|ms| *ms < FRESH_GRANT_MS);
             return Observation::Following {
                 heard_ago_ms,
                 is_streaming: evidence.pulse.is_some_and(|p| p.is_streaming),
             };
         }
-        (None, Phase::Switching { .. } | Phase::HandingOver { .. }) => InterruptionCause::Switchover,
-        (None, Phase::QuorumLost { .. }) => InterruptionCause::QuorumLost,
-        (None, _) => InterruptionCause::Failover,
+        None => database.interruption_cause(),
     };
     Observation::Blocked(cause)
 }

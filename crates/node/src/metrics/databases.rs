@@ -11,7 +11,7 @@ use crate::admin::AdminContext;
 use metrics::gauge;
 use named::NamedTraffic;
 use parking_lot::Mutex;
-use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap, Phase, ReplicaState};
+use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap, ReplicaState};
 use quorate_proxy::{Gates, SessionControl, TRANSACTION_BOUNDS_US};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::PrimaryFigures;
@@ -256,8 +256,7 @@ impl DatabaseMetrics {
         let failovers = Vec::from_iter(
             map.events.iter().filter(|e| e.kind == EventKind::Failover && e.at_ms > hour_ago_ms),
         );
-        let lasting =
-            map.databases.on_node(me).filter(|d| !matches!(d.phase, Phase::Creating | Phase::Dropping));
+        let lasting = map.databases.on_node(me).filter(|d| d.is_established());
         for database in lasting {
             let (labels, is_open) = (labels(map, database), self.is_open(database.id));
             let is_up = |id: &_| {

@@ -10,7 +10,7 @@ use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::SleepOffer;
-use quorate_model::{Command, DatabaseId, GateReport, Lsn, Phase};
+use quorate_model::{Command, DatabaseId, GateReport, Lsn};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
@@ -82,8 +82,7 @@ impl Sleeper {
                     pause: FIRST_PAUSE,
                     next: Some(Instant::now()),
                 });
-                let is_stable =
-                    map.databases.get(&id).is_some_and(|database| database.phase == Phase::Stable);
+                let is_stable = map.databases.get(&id).is_some_and(|database| database.is_stable());
                 if is_stable
                     && running.len() < AT_ONCE
                     && of.next.take_if(|at| *at <= Instant::now()).is_some()

@@ -225,7 +225,7 @@ impl AdminStatement for UndoRestore {
             return Err(SqlError::wrong_state( format!("{name} is not the result of a restore in place"))
                 .hint("CANCEL OPERATION stops one that still runs. After an undo, UNDROP DATABASE … AS opens the restored one."));
         };
-        if !map.tenants.dropped.contains_key(&former) {
+        if !map.keeps_dropped(former) {
             let hint = match map.databases.get(&former) {
                 Some(back) => format!("It is back as {}.", map.full_name(back)),
                 None => format!(

@@ -8,7 +8,7 @@ use crate::timestamp::iso8601;
 use quorate_backup::ArchiveStatus;
 use quorate_backup::restore_plan::is_dropped;
 use quorate_model::backups::{ArchiveLife, ArchiveRecord, LogGap};
-use quorate_model::{Database, DatabaseName, PartitionMap, Phase, SqlError, lookup};
+use quorate_model::{Database, DatabaseName, PartitionMap, SqlError, lookup};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -61,8 +61,7 @@ impl AdminStatement for ShowBackups {
         };
         let server_of =
             |database: &Database| map.servers.get(&database.server).map_or("", |server| &server.name);
-        let live =
-            map.databases.values().filter(|d| d.phase != Phase::Dropping && is_meant(server_of(d), &d.name));
+        let live = map.databases.values().filter(|d| !d.is_dropping() && is_meant(server_of(d), &d.name));
         let archived = live.clone().filter(|database| map.archive_policy(database).address.is_some());
         let nodes = BTreeSet::from_iter(archived.filter_map(Database::primary_node));
         let statuses = match session.context.backups() {
