@@ -241,6 +241,11 @@ impl SessionControl {
         self.0.tickets.sweep(&self.0.map.borrow(), unix_ms());
     }
 
+    /// Changes whenever this node grants a login.
+    pub fn watch_grants(&self) -> tokio::sync::watch::Receiver<()> {
+        self.0.tickets.watch()
+    }
+
     /// This node's valid grants, by name.
     pub fn grants_here(&self) -> BTreeMap<String, GrantRecord> {
         self.sweep_grants();

@@ -1,6 +1,7 @@
 //! Errors of starting and using the map.
 
 use quorate_model::{ClusterId, CommandError, SqlError};
+use quorate_tasks::{NextRun, TaskResult};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,6 +36,16 @@ pub enum MapError {
     /// The map was shut down on this node.
     #[error("this node's copy of the partition map has stopped")]
     Stopped,
+}
+
+impl MapError {
+    /// The result of a task whose proposal has failed. A missing majority is no fault of the task: the status reports it.
+    pub fn retry_within(self, pause: Duration) -> TaskResult {
+        match self {
+            MapError::NoLeader | MapError::Timeout(_) | MapError::Stopped => Ok(NextRun::Within(pause)),
+            MapError::Refused(_) | MapError::TooLarge(_) => Err(self.into()),
+        }
+    }
 }
 
 /// For operators.

@@ -51,6 +51,7 @@ pub struct Task {
 struct Schedule {
     triggers: Vec<Box<dyn TaskTrigger>>,
     period: Option<Duration>,
+    first_delay: Duration,
     min_pause: Duration,
     backoff: Backoff,
 }
@@ -69,6 +70,7 @@ impl Task {
             schedule: Schedule {
                 triggers: Vec::new(),
                 period: None,
+                first_delay: Duration::ZERO,
                 min_pause: Duration::ZERO,
                 backoff: DEFAULT_BACKOFF,
             },
@@ -103,6 +105,12 @@ impl Task {
     /// Lists a trigger that the task's own code waits for or computes.
     pub fn woken_by(mut self, label: &str) -> Task {
         self.description.triggers.push(label.to_owned());
+        self
+    }
+
+    /// Delays the first run, whatever the triggers say.
+    pub fn first_run_after(mut self, delay: Duration) -> Task {
+        self.schedule.first_delay = delay;
         self
     }
 
@@ -239,10 +247,10 @@ impl<S: Send, F: for<'a> FnMut(&'a mut S) -> BoxFuture<'a, TaskResult> + Send> R
 }
 
 async fn repeat(entry: Arc<TaskEntry>, schedule: Schedule, mut work: Box<dyn RepeatedWork>) {
-    let Schedule { mut triggers, period, min_pause, backoff } = schedule;
+    let Schedule { mut triggers, period, first_delay, min_pause, backoff } = schedule;
     let mut backoff = backoff.seeded((entry.description.name, &entry.description.subject));
     // The next run begins between these two times after the last.
-    let mut earliest = Duration::ZERO;
+    let mut earliest = first_delay;
     let mut latest = Some(Duration::ZERO);
     loop {
         let round = async {

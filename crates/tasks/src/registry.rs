@@ -1,6 +1,6 @@
 //! The tasks of this process.
 
-use crate::state::{TaskState, TaskStatus, shorten};
+use crate::state::{TaskHealth, TaskState, TaskStatus, shorten};
 use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -101,6 +101,16 @@ pub fn snapshot() -> Vec<TaskStatus> {
     let mut tasks: Vec<_> = entries.iter().map(|entry| entry.status(now)).collect();
     tasks.sort_by(|a, b| (a.name, &a.subject).cmp(&(b.name, &b.subject)));
     tasks
+}
+
+/// The name of a critical task that is stuck. It costs far less than a [`snapshot`].
+pub fn stuck_critical_task() -> Option<&'static str> {
+    let now = Instant::now();
+    let tasks = TASKS.lock();
+    let mut critical = tasks.values().filter(|entry| entry.description.is_critical);
+    critical
+        .find(|entry| entry.state.lock().health(entry.description.stuck_after, now) == TaskHealth::Stuck)
+        .map(|entry| entry.description.name)
 }
 
 /// The panics since this process started.

@@ -12,6 +12,7 @@ use quorate_model::{DatabaseId, PartitionMap};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 
 pub use crate::config::SUPERUSER;
 /// How long a superuser's password waits for its login.
@@ -65,7 +66,10 @@ impl Drop for HeldGrant {
 
 /// The grants of this node, by name.
 #[derive(Default)]
-pub struct Tickets(Mutex<BTreeMap<String, HeldGrant>>);
+pub struct Tickets {
+    held: Mutex<BTreeMap<String, HeldGrant>>,
+    granted: watch::Sender<()>,
+}
 
 impl Tickets {
     /// Returns the grant's name and its password, unless there are too many. An emergency is not limited.
@@ -73,7 +77,7 @@ impl Tickets {
         let name = format!("granted-{:016x}", rand::random::<u64>());
         let password = scram::random_password();
         let verifier = ScramVerifier::parse(&scram::verifier(&password));
-        let mut all = self.0.lock();
+        let mut all = self.held.lock();
         if record.superuser_of.is_some() {
             let replaced = all.values_mut().filter(|held| held.record.superuser_of == record.superuser_of);
             replaced.for_each(|held| held.verifier = None);
@@ -81,15 +85,20 @@ impl Tickets {
             return None;
         }
         all.insert(name.clone(), HeldGrant { record, verifier, has_owner, sessions: BTreeMap::new() });
+        self.granted.send_replace(());
         Some((name, password))
     }
 
+    pub fn watch(&self) -> watch::Receiver<()> {
+        self.granted.subscribe()
+    }
+
     pub fn find_login(&self, user: &str) -> Option<LoginGrant> {
-        self.0.lock().get(user).filter(|held| held.record.superuser_of.is_none())?.for_login(user)
+        self.held.lock().get(user).filter(|held| held.record.superuser_of.is_none())?.for_login(user)
     }
 
     pub fn find_superuser(&self, database: DatabaseId) -> Option<LoginGrant> {
-        let all = self.0.lock();
+        let all = self.held.lock();
         let mut of_database = all.iter().filter(|(_, held)| held.record.superuser_of == Some(database));
         of_database.find_map(|(name, held)| held.for_login(name))
     }
@@ -103,7 +112,7 @@ impl Tickets {
         map: &PartitionMap,
         now_ms: u64,
     ) -> bool {
-        let mut all = self.0.lock();
+        let mut all = self.held.lock();
         let usable =
             all.get_mut(name).filter(|held| held.verifier.is_some() && held.is_valid(name, map, now_ms));
         let Some(held) = usable else { return false };
@@ -117,25 +126,25 @@ impl Tickets {
 
     /// Returns false if there is no such grant.
     pub fn revoke(&self, name: &str) -> bool {
-        self.0.lock().remove(name).is_some()
+        self.held.lock().remove(name).is_some()
     }
 
     /// Ends the grants that are revoked, expired, used up or without their owner.
     pub fn sweep(&self, map: &PartitionMap, now_ms: u64) {
-        self.0.lock().retain(|name, held| {
+        self.held.lock().retain(|name, held| {
             held.sessions.retain(|_, session| session.strong_count() > 0);
             held.is_valid(name, map, now_ms) && (held.verifier.is_some() || !held.sessions.is_empty())
         });
     }
 
     pub fn records(&self) -> BTreeMap<String, GrantRecord> {
-        self.0.lock().iter().map(|(name, held)| (name.clone(), held.record.clone())).collect()
+        self.held.lock().iter().map(|(name, held)| (name.clone(), held.record.clone())).collect()
     }
 
     /// The grant of each session that has one, by the session's id.
     pub fn sessions(&self) -> BTreeMap<u64, SessionGrant> {
         let mut sessions = BTreeMap::new();
-        for (name, held) in self.0.lock().iter() {
+        for (name, held) in self.held.lock().iter() {
             let grant = SessionGrant { name: name.clone(), owner: held.record.owner.clone() };
             sessions.extend(held.sessions.keys().map(|id| (*id, grant.clone())));
         }
