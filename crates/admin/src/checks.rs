@@ -1,6 +1,8 @@
 //! Evaluates what the nodes have found out about their machines and the ways between them. Pure.
 
 use crate::inspection::{Examination, Vitals};
+use crate::problems::survey::of_missing_backups;
+use crate::problems::{Problem, ProblemSubject};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
 use quorate_model::{NodeId, PartitionMap};
@@ -19,7 +21,7 @@ pub const ROTATION_PREFIX: &str = "rotation.";
 pub const PASSWORD_FACT: &str = "admin_password";
 pub const BACKUPS_HINT: &str = "ALTER CLUSTER SET archive = '…' sets them up.";
 /// Findings of one check that are told.
-const MAX_FINDINGS: usize = 20;
+pub(crate) const MAX_FINDINGS: usize = 20;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct CheckResult {
@@ -38,7 +40,7 @@ pub struct NodeFindings {
     /// Whose datagrams each has received.
     pub arrivals: BTreeMap<NodeId, BTreeSet<NodeId>>,
     pub throttles: BTreeMap<NodeId, ThrottleReport>,
-    /// Why no majority confirms the map, if none does.
+    /// Why no majority confirms the map, if none does. Only the deprecated `evaluate` reads this and `unwell`.
     pub map_fault: Option<String>,
     /// The degraded and critical databases, each with its state and detail.
     pub unwell: Vec<String>,
@@ -72,7 +74,18 @@ fn warning(name: &'static str, hint: &'static str) -> Check {
     Check { name, result: "warning", hint }
 }
 
+#[deprecated(note = "use `evaluate_nodes`; the map, databases and backups have `Problem`s")]
 pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let majority = failed("map", "quorate status names the next step.")
+        .evaluate("a majority confirms it".to_owned(), found.map_fault.iter().cloned().collect());
+    let databases = failed("databases", "quorate status follows them.")
+        .evaluate("no known fault".to_owned(), found.unwell.clone());
+    let backups = warning("backups", BACKUPS_HINT)
+        .evaluate("every database has an archive".to_owned(), lack_of_backups(map).into_iter().collect());
+    [evaluate_nodes(map, found), majority, databases, backups].into_iter().flatten().collect()
+}
+
+pub fn evaluate_nodes(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     let members = || map.nodes.values().filter(|node| !map.roster.removed.contains(&node.id));
     let silent = members().filter(|node| !found.examinations.contains_key(&node.id));
     let nodes = failed("nodes", "Start it. The other checks leave it out.").evaluate(
@@ -84,12 +97,6 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     });
     let access = warning("access", "See the manual's page on access.")
         .evaluate("no known fault".to_owned(), warnings.collect());
-    let majority = failed("map", "quorate status names the next step.")
-        .evaluate("a majority confirms it".to_owned(), found.map_fault.iter().cloned().collect());
-    let databases = failed("databases", "quorate status follows them.")
-        .evaluate("no known fault".to_owned(), found.unwell.clone());
-    let backups = warning("backups", BACKUPS_HINT)
-        .evaluate("every database has an archive".to_owned(), lack_of_backups(map).into_iter().collect());
     let key = alike(map, failed("key", "Run ROTATE CLUSTER KEY, which gives all nodes the same."), &|node| {
         Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?))
     });
@@ -126,9 +133,6 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
         key,
         password,
         rotation,
-        majority,
-        databases,
-        backups,
     ]
     .into_iter()
     .flatten()
@@ -136,15 +140,7 @@ pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
 }
 
 pub fn lack_of_backups(map: &PartitionMap) -> Option<String> {
-    let mut without = map.databases.values().filter(|database| {
-        map.archive_policy(database).address.is_none()
-            && map.database_value(database.id, &quorate_model::regions::servers::IS_DRILL).is_none()
-    });
-    let first = map.full_name(without.next()?);
-    Some(match without.count() {
-        0 => format!("{first} has no backups"),
-        more => format!("{first} and {more} more have no backups"),
-    })
+    Some(Problem::new(ProblemSubject::Cluster(String::new()), of_missing_backups(map)?).message())
 }
 
 fn ports(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
@@ -281,7 +277,7 @@ mod tests {
             found.vitals.insert(id, (5_000..=9_500, vitals));
         }
         let faults = |found: &NodeFindings| {
-            let faulty = evaluate(&map, found).into_iter().filter(|row| row.result != "ok");
+            let faulty = evaluate_nodes(&map, found).into_iter().filter(|row| row.result != "ok");
             Vec::from_iter(faulty.map(|row| format!("{}: {}", row.check, row.detail)))
         };
         assert_eq!(faults(&found), [""; 0]);

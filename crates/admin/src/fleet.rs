@@ -54,11 +54,16 @@ pub async fn inspect_all<T>(
 /// For the column of `SHOW NODES`.
 pub fn drain_state(map: &PartitionMap, layout: &Layout<'_>, node: NodeId) -> Option<String> {
     let drain = map.fleet.drains.get(&node)?;
-    let (goal, until) = (drain.goal.name(), iso8601(drain.until_ms));
-    Some(match layout.drain_progress(node, drain.goal) {
-        Some(progress) if drain.until_ms == u64::MAX => format!("{goal}: {progress}"),
-        Some(progress) => format!("{goal} until {until}: {progress}"),
-        None if drain.goal == DrainGoal::Empty => "empty: done".to_owned(),
-        None => format!("{goal} until {until}: done"),
-    })
+    let progress = layout.drain_progress(node, drain.goal);
+    let goal = drain_goal_text(drain.goal, drain.until_ms, progress.is_none());
+    Some(format!("{goal}: {}", progress.as_deref().unwrap_or("done")))
+}
+
+/// A drain's goal, with its deadline while that matters.
+pub(crate) fn drain_goal_text(goal: DrainGoal, until_ms: u64, is_done: bool) -> String {
+    if until_ms == u64::MAX || is_done && goal == DrainGoal::Empty {
+        goal.name().to_owned()
+    } else {
+        format!("{} until {}", goal.name(), iso8601(until_ms))
+    }
 }

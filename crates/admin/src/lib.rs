@@ -20,7 +20,7 @@ pub mod parser;
 pub mod permission;
 mod plan_outcome;
 pub mod port;
-mod problems;
+pub mod problems;
 pub mod reachability;
 pub mod readable;
 pub mod removal;

@@ -21,12 +21,15 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    /// Who answers and who is missing, if too few voters answer for the map to work.
+    /// What this node waits for, if too few voters answer for the map to work.
     pub fn shortfall(&self) -> Option<String> {
+        self.missing_majority().map(|nodes| format!("waiting for a majority: {nodes}"))
+    }
+
+    /// Who answers and who is missing, if too few voters answer.
+    pub(crate) fn missing_majority(&self) -> Option<String> {
         if self.voters.is_empty() && self.nodes.len() <= 1 {
-            return Some(
-                "waiting for a majority: no other node is known yet, and no seed answers".to_owned(),
-            );
+            return Some("no other node is known yet, and no seed answers".to_owned());
         }
         let all: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
         let voters = if self.voters.is_empty() { &all } else { &self.voters };
@@ -35,16 +38,13 @@ impl Reachability {
             return None;
         }
         if self.is_map_lost() {
-            return Some(format!(
-                "waiting for a majority: the cluster map is lost on {}",
-                self.names(&emptied)
-            ));
+            return Some(format!("the cluster map is lost on {}", self.names(&emptied)));
         }
         let missing = &(&all - &self.answering) | &emptied;
         let which =
             if *voters == all { String::new() } else { format!(" (the voters are {})", self.names(voters)) };
         Some(format!(
-            "waiting for a majority: {} of {} nodes answer; missing {}{which}",
+            "{} of {} nodes answer; missing {}{which}",
             all.len() - missing.len(),
             all.len(),
             self.names(&missing)
@@ -52,7 +52,7 @@ impl Reachability {
     }
 
     /// Those that answer and have no usable copy of a map that exists.
-    fn emptied_voters(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn emptied_voters(&self) -> BTreeSet<NodeId> {
         let exists = self.copies.values().any(|copy| copy.last.is_some_and(|(_, index)| index > 0));
         let is_emptied = |node: &NodeId| exists && self.copies.get(node).is_some_and(|copy| !copy.can_vote);
         self.voters.iter().copied().filter(is_emptied).collect()
@@ -102,7 +102,7 @@ mod tests {
             voters: (1..=voters).map(NodeId).collect(),
             copies: BTreeMap::new(),
         };
-        reachability.shortfall().map(|text| text.replace("waiting for a majority: ", ""))
+        reachability.missing_majority()
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! `CHECK CLUSTER`: has every node examine its machine and its ways to the others.
 
 use super::StatementSpec;
-use crate::checks::{NodeFindings, evaluate};
+use super::show_status::{cluster_subject, database_faults};
+use crate::checks::{MAX_FINDINGS, NodeFindings, evaluate_nodes};
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection};
 use crate::permission::Permission;
-use crate::result::{Column, StatementResult, text};
+use crate::problems::survey::of_missing_backups;
+use crate::problems::{Problem, ProblemSeverity, ProblemSubject};
+use crate::result::ResultValue::Null;
+use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{NodeId, SqlError};
 use std::sync::Arc;
@@ -27,6 +31,10 @@ const COLUMNS: &[Column] = &[
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
     text("hint", "What to do, or NULL."),
+    text(
+        "code",
+        "For a finding about the map, databases or backups, the [problem's code](problems.md). Otherwise NULL.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -38,7 +46,9 @@ impl AdminStatement for CheckCluster {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (context, map, round) = (session.context.as_ref(), session.context.map(), rand::random());
+        let context = session.context.as_ref();
+        let map = context.map();
+        let round = rand::random();
         let timed = |node: NodeId| async move {
             let asked_ms = context.now_ms();
             let Inspected::Vitals(vitals) = context.inspect(node, Inspection::Vitals).await? else {
@@ -48,11 +58,11 @@ impl AdminStatement for CheckCluster {
         };
         let examination =
             |answer| if let Inspected::Examination(found) = answer { Some(found) } else { None };
-        let (vitals, examinations, throttles, (map_fault, unwell)) = tokio::join!(
+        let (vitals, examinations, throttles, faults) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
             inspect_all(context, Inspection::Examine { round }, examination),
             context.throttles(false),
-            super::show_status::faults(session)
+            database_faults(session)
         );
         let heard = |answer| if let Inspected::Arrivals(nodes) = answer { Some(nodes) } else { None };
         let arrivals = inspect_all(context, Inspection::Arrivals { round }, heard).await;
@@ -61,12 +71,50 @@ impl AdminStatement for CheckCluster {
             examinations,
             arrivals,
             throttles,
-            map_fault,
-            unwell,
+            ..NodeFindings::default()
         };
-        let rows = evaluate(&map, &found).into_iter();
-        let rows =
-            rows.map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into()]);
-        Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows: rows.collect() })
+        let mut rows: Vec<ResultRow> = evaluate_nodes(&map, &found)
+            .into_iter()
+            .map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into(), Null])
+            .collect();
+        let of_map = faults.as_ref().err().cloned();
+        let of_backups = of_missing_backups(&map).map(|kind| Problem::new(cluster_subject(context), kind));
+        rows.extend(problem_rows("map", "a majority confirms it", of_map.as_slice()));
+        rows.extend(problem_rows("databases", "no known fault", &faults.unwrap_or_default()));
+        rows.extend(problem_rows("backups", "every database has an archive", of_backups.as_slice()));
+        Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows })
     }
+}
+
+/// A row for each of a check's first problems, or one that says `fine`.
+fn problem_rows(check: &str, fine: &str, problems: &[Problem]) -> Vec<ResultRow> {
+    if problems.is_empty() {
+        return vec![vec![check.into(), "ok".into(), fine.into(), Null, Null]];
+    }
+    let mut rows = Vec::new();
+    for problem in problems.iter().take(MAX_FINDINGS) {
+        let result = if problem.severity() == ProblemSeverity::Note { "warning" } else { "failed" };
+        let detail = match &problem.subject {
+            ProblemSubject::Cluster(_) => problem.message(),
+            subject => format!("{}: {}", subject.name(), problem.message()),
+        };
+        rows.push(vec![
+            check.into(),
+            result.into(),
+            detail.into(),
+            problem.next_step().into(),
+            problem.code().into(),
+        ]);
+    }
+    if problems.len() > MAX_FINDINGS {
+        let more = format!("and {} more", problems.len() - MAX_FINDINGS);
+        rows.push(vec![
+            check.into(),
+            "failed".into(),
+            more.into(),
+            "quorate status -v lists all.".into(),
+            Null,
+        ]);
+    }
+    rows
 }

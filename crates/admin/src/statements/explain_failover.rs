@@ -2,7 +2,7 @@
 
 use super::StatementSpec;
 use crate::permission::Permission;
-use crate::problems::SUSPENDED;
+use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::unlogged;
@@ -56,7 +56,8 @@ impl AdminStatement for ExplainFailover {
                 .await;
         }
         if map.is_failover_suspended(SettingOwner::Database(database)) {
-            session.notice(format!("but {SUSPENDED}")).await;
+            let subject = ProblemSubject::database(&map, database);
+            session.send_notice(Problem::new(subject, ProblemKind::FailoverSuspended).notice()).await;
         }
         // The console shows this statement's answer before it asks to confirm a switchover.
         let is_open = reports.get(&database.current.primary).is_some_and(|report| report.gate.is_open());

@@ -1,11 +1,11 @@
 //! `SHOW STATUS`: the cluster in one row, and a row for each problem.
 
 use super::StatementSpec;
-use crate::checks;
 use crate::context::AdminContext;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
-use crate::problems::{ClusterSurvey, Complaint, SUSPENDED, Severity};
+use crate::problems::survey::{ClusterSurvey, of_geo, of_majority, of_missing_backups};
+use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
@@ -22,12 +22,10 @@ pub const SPEC: StatementSpec = show!(
     "sums the cluster up, and lists only the nodes and databases that have a problem, the worst first"
 );
 
-const NO_LEADER: &str = "waiting for a leader";
-
 const COLUMNS: &[Column] = &[
     text(
         "subject",
-        "cluster for the first row, then node, database, or geo for its copies in another region.",
+        "cluster for the first row, then node, database, operation, or geo for copies in another region.",
     ),
     text("name", "Its name."),
     text(
@@ -40,32 +38,64 @@ const COLUMNS: &[Column] = &[
     ),
     text("primary", "A database's primary's node, or NULL."),
     text("copies", "A database's working and wanted copies, as in 2/3."),
-    text("detail", "The cluster's size, what is wrong with a node, or what a database waits for."),
+    text("detail", "What is wrong, in sentences that may change. In the first row, the cluster's size."),
+    text(
+        "code",
+        "The problem's [stable code](problems.md). NULL in the first row, unless the cluster itself has one.",
+    ),
+    text("next_step", "What to do. NULL where the code is."),
 ];
 
-/// For `CHECK CLUSTER`: why there is no majority, and the databases that are unwell.
-pub(super) async fn faults(session: &StatementContext) -> (Option<String>, Vec<String>) {
-    if !session.catch_up().await {
-        return (
-            Some(session.context.reachability().await.shortfall().unwrap_or(NO_LEADER.to_owned())),
-            Vec::new(),
-        );
+/// A problem, with the columns that only databases have.
+struct StatusRow {
+    problem: Problem,
+    primary: Option<String>,
+    copies: Option<String>,
+}
+
+impl From<Problem> for StatusRow {
+    fn from(problem: Problem) -> StatusRow {
+        StatusRow { problem, primary: None, copies: None }
     }
-    let unwell = |survey: &ClusterSurvey<'_>| {
-        let of = |database| {
-            survey.of_database(database).filter(|of| of.severity > Severity::Note && of.state != "throttled")
-        };
-        let describe = |database| {
-            of(database).map(|of| format!("{}: {}: {}", survey.map.full_name(database), of.state, of.detail))
-        };
-        survey.map.databases.values().filter_map(describe).collect()
+}
+
+impl StatusRow {
+    fn values(self) -> ResultRow {
+        let StatusRow { problem, primary, copies } = self;
+        vec![
+            problem.subject.kind().into(),
+            problem.subject.name().into(),
+            problem.severity().name().into(),
+            problem.state.into(),
+            primary.into(),
+            copies.into(),
+            problem.message().into(),
+            problem.code().into(),
+            problem.next_step().into(),
+        ]
+    }
+}
+
+pub(super) fn cluster_subject(context: &dyn AdminContext) -> ProblemSubject {
+    ProblemSubject::Cluster(context.config().cluster_name.as_deref().unwrap_or("cluster").to_owned())
+}
+
+/// For `CHECK CLUSTER`: the faults of databases, or why there is no majority to tell them.
+pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Problem>, Problem> {
+    let context = session.context.as_ref();
+    if !session.catch_up().await {
+        let kind = of_majority(&context.reachability().await);
+        return Err(Problem::new(cluster_subject(context), kind));
+    }
+    let map = context.map();
+    let (local, of_regions) =
+        tokio::join!(with_survey(context, &map, true, database_rows), geo_rows(context, &map));
+    // A tenant at its limit is no fault of the cluster.
+    let is_fault = |problem: &Problem| {
+        problem.severity() > ProblemSeverity::Note
+            && !matches!(problem.kind, ProblemKind::Throttled { .. } | ProblemKind::WritesRefused { .. })
     };
-    let (context, map) = (session.context.as_ref(), session.context.map());
-    let (mut found, of_regions): (Vec<String>, _) =
-        tokio::join!(with_survey(context, &map, true, unwell), geo_faults(context, &map));
-    let grave = of_regions.into_iter().filter(|(.., of)| of.severity > Severity::Note);
-    found.extend(grave.map(|(name, _, of)| format!("{name}, in two regions: {}: {}", of.state, of.detail)));
-    (None, found)
+    Ok(local.into_iter().chain(of_regions).map(|row| row.problem).filter(is_fault).collect())
 }
 
 async fn with_survey<T>(
@@ -101,127 +131,105 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let (mut found, of_regions, of_audit) = tokio::join!(
-        with_survey(context, &map, has_majority, complaints),
-        geo_faults(context, &map),
-        audit_faults(context, &map)
+    let (mut rows, of_regions, of_audit) = tokio::join!(
+        with_survey(context, &map, has_majority, surveyed_rows),
+        geo_rows(context, &map),
+        audit_problems(context, &map)
     );
-    found.extend(of_audit);
-    for (name, copies, Complaint { severity, state, detail }) in of_regions {
-        let copies = copies.map(|copies| format!("{copies}/3"));
-        found.push((
-            severity,
-            vec![
-                "geo".into(),
-                name.into(),
-                severity.name().into(),
-                state.into(),
-                Null,
-                copies.into(),
-                detail.into(),
-            ],
-        ));
-    }
-    found.sort_by_key(|(severity, _)| Reverse(*severity));
-    let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
-    let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
-        _ if !has_majority => {
-            let found = context.reachability().await;
-            if let Some(advice) = found.shortfall().and(found.advice()) {
-                session.notice(advice).await;
-            }
-            let why = found.shortfall().unwrap_or(NO_LEADER.to_owned());
-            let stale = format!("{why}. This is what {} knew last", context.config().name);
-            ("critical", "no majority", stale)
-        }
-        worst => {
-            if let Some(lack) = checks::lack_of_backups(&map) {
-                session.send_notice(SqlError::notice(lack).hint(checks::BACKUPS_HINT)).await;
-            }
-            let size = size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
-            let is_suspended = map.is_failover_suspended(SettingOwner::Cluster);
-            let size = if is_suspended { format!("{size}; {SUSPENDED}") } else { size };
-            match worst {
-                None | Some(Severity::Note) => ("ok", "healthy", size),
-                Some(worst) => (worst.name(), worst.name(), size),
-            }
-        }
-    };
-    let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
-    let first = vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
-    Ok([first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect())
+    rows.extend(of_audit.into_iter().map(StatusRow::from));
+    rows.extend(of_regions);
+    rows.sort_by_key(|row| Reverse(row.problem.severity()));
+    let worst = rows.first().map(|row| row.problem.severity());
+    let first = cluster_row(session, &map, has_majority, worst).await;
+    Ok([first].into_iter().chain(rows.into_iter().map(StatusRow::values)).collect())
 }
 
-async fn audit_faults(context: &dyn AdminContext, map: &PartitionMap) -> Vec<(Severity, ResultRow)> {
-    let Some(trail) = context.audit_trail() else { return Vec::new() };
-    let severity = Severity::Degraded;
-    let mut rows = Vec::new();
-    for (node, detail) in trail.faults().await {
-        let name = map.name_of(node);
-        let row = vec![
-            "node".into(),
-            name.into(),
-            severity.name().into(),
-            "audit failing".into(),
+async fn cluster_row(
+    session: &StatementContext,
+    map: &PartitionMap,
+    has_majority: bool,
+    worst: Option<ProblemSeverity>,
+) -> ResultRow {
+    let context = session.context.as_ref();
+    let subject = cluster_subject(context);
+    let row = |severity: &str, state: &str, detail: String, problem: Option<&Problem>| -> ResultRow {
+        vec![
+            subject.kind().into(),
+            subject.name().into(),
+            severity.into(),
+            state.into(),
             Null,
             Null,
             detail.into(),
-        ];
-        rows.push((severity, row));
+            problem.map(Problem::code).into(),
+            problem.map(Problem::next_step).into(),
+        ]
+    };
+    if !has_majority {
+        let kind = of_majority(&context.reachability().await);
+        let problem = Problem::new(subject.clone(), kind);
+        // The command line of 0.9 does not read the column next_step.
+        session.notice(problem.next_step()).await;
+        let detail = format!("{} This is what {} knew last.", problem.message(), context.config().name);
+        return row(problem.severity().name(), problem.state, detail, Some(&problem));
     }
-    rows
+    if let Some(kind) = of_missing_backups(map) {
+        session.send_notice(Problem::new(subject.clone(), kind).notice()).await;
+    }
+    let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
+    let suspension = map
+        .is_failover_suspended(SettingOwner::Cluster)
+        .then(|| Problem::new(subject.clone(), ProblemKind::ClusterFailoverSuspended));
+    let mut detail = size(map);
+    detail.extend(leader.map(|node| format!(", leader {}", node.name)));
+    detail.extend(suspension.as_ref().map(|problem| format!(". {}", problem.message())));
+    match worst {
+        None | Some(ProblemSeverity::Note) => row("ok", "healthy", detail, suspension.as_ref()),
+        Some(worst) => row(worst.name(), worst.name(), detail, suspension.as_ref()),
+    }
 }
 
-/// Each with the name of its database or server, and its copies in the following region.
-async fn geo_faults(
-    context: &dyn AdminContext,
-    map: &PartitionMap,
-) -> Vec<(String, Option<usize>, Complaint)> {
+async fn audit_problems(context: &dyn AdminContext, map: &PartitionMap) -> Vec<Problem> {
+    let Some(trail) = context.audit_trail() else { return Vec::new() };
+    let faults = trail.faults().await.into_iter();
+    faults
+        .map(|(node, error)| {
+            Problem::new(ProblemSubject::Node(map.name_of(node)), ProblemKind::AuditFailing { error })
+        })
+        .collect()
+}
+
+async fn geo_rows(context: &dyn AdminContext, map: &PartitionMap) -> Vec<StatusRow> {
     let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return Vec::new() };
-    let fault = |row: quorate_geo::GeoRow| {
-        let name =
-            row.database.as_ref().map_or(row.server.clone(), |database| format!("{}.{database}", row.server));
-        Some((name, row.copies, crate::problems::of_geo(&row)?))
+    let status_row = |row: quorate_geo::GeoRow| {
+        let copies = row.copies.map(|copies| format!("{copies}/3"));
+        Some(StatusRow { problem: of_geo(&row)?, primary: None, copies })
     };
-    geo.rows().await.unwrap_or_default().into_iter().filter_map(fault).collect()
+    geo.rows().await.unwrap_or_default().into_iter().filter_map(status_row).collect()
 }
 
 fn size(map: &PartitionMap) -> String {
     let count = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let domains = BTreeSet::from_iter(map.nodes.values().map(|node| &node.fault_domain)).len();
-    let (nodes, databases) = (count(map.nodes.len(), "node"), count(map.databases.len(), "database"));
+    let nodes = count(map.nodes.len(), "node");
+    let databases = count(map.databases.len(), "database");
     format!("{nodes} in {}, {databases}", count(domains, "fault domain"))
 }
 
-fn complaints(survey: &ClusterSurvey<'_>) -> Vec<(Severity, ResultRow)> {
-    let row =
-        |subject: &str, name: String, of: Complaint, primary: Option<String>, copies: Option<String>| {
-            let (severity, state) = (of.severity.name().into(), of.state.into());
-            (
-                of.severity,
-                vec![
-                    subject.into(),
-                    name.into(),
-                    severity,
-                    state,
-                    primary.into(),
-                    copies.into(),
-                    of.detail.into(),
-                ],
-            )
-        };
-    let (map, mut rows) = (survey.map, Vec::new());
-    for node in map.nodes.values() {
-        rows.extend(
-            survey.of_node(node).into_iter().map(|of| row("node", node.name.clone(), of, None, None)),
-        );
-    }
+fn surveyed_rows(survey: &ClusterSurvey<'_>) -> Vec<StatusRow> {
+    let of_nodes = survey.map.nodes.values().flat_map(|node| survey.of_node(node));
+    of_nodes.map(StatusRow::from).chain(database_rows(survey)).collect()
+}
+
+fn database_rows(survey: &ClusterSurvey<'_>) -> Vec<StatusRow> {
+    let map = survey.map;
+    let mut rows = Vec::new();
     for database in map.databases.values() {
-        let Some(complaint) = survey.of_database(database) else { continue };
+        let Some(problem) = survey.of_database(database) else { continue };
         let primary =
             database.designated_primary().and_then(|id| database.node_of(id)).map(|node| map.name_of(node));
         let copies = format!("{}/{}", survey.working_copies(database), database.copies);
-        rows.push(row("database", map.full_name(database), complaint, primary, Some(copies)));
+        rows.push(StatusRow { problem, primary, copies: Some(copies) });
     }
     rows
 }

@@ -1,6 +1,7 @@
 //! `SHOW BACKUPS`: each database's archive, from the map and the primaries' nodes. It asks no store.
 
 use crate::permission::Permission;
+use crate::problems::{Problem, ProblemSubject, survey};
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::StatementSpec;
@@ -105,14 +106,16 @@ fn live_row(
     status: Option<&ArchiveStatus>,
 ) -> ResultRow {
     let trouble = status.and_then(|status| status.trouble.clone());
-    let complaint = record.and_then(|record| crate::problems::of_archive(database, record));
+    let problem = record.and_then(|record| survey::of_archive(database, record));
     let has_base = record.and_then(|record| record.contents_of(database)?.base).is_some();
-    let (state, detail) = match (trouble, complaint) {
+    let (state, detail) = match (trouble, problem) {
         _ if record.is_none() && map.archive_policy(database).address.is_none() => {
             ("none", Some("it has no backups".to_owned()))
         }
         (Some(trouble), _) => ("failing", Some(trouble)),
-        (None, Some((state, detail))) => (state, Some(detail)),
+        (None, Some((state, kind))) => {
+            (state, Some(Problem::new(ProblemSubject::database(map, database), kind).message()))
+        }
         _ if !has_base => ("starting", Some("it cannot be restored before its first base backup".to_owned())),
         _ if status.is_none() && !database.is_asleep() => {
             ("unknown", Some("its primary's node does not answer".to_owned()))
@@ -124,11 +127,14 @@ fn live_row(
             }),
         ),
     };
-    let details = Vec::from_iter(detail.into_iter().chain(status.and_then(|status| status.doing.clone())));
+    let detail = match (detail, status.and_then(|status| status.doing.clone())) {
+        (Some(detail), Some(doing)) => Some(format!("{detail} ({doing})")),
+        (detail, doing) => detail.or(doing),
+    };
     let condition = ArchiveCondition {
         state,
         until_ms: status.and_then(|status| status.until_ms).filter(|_| has_base),
-        detail: (!details.is_empty()).then(|| details.join("; ")),
+        detail,
         archiver: status.and_then(|status| database.node_of(status.archiver?)).map(|node| map.name_of(node)),
     };
     row(names, database.id.to_string(), record, condition)

@@ -1,0 +1,12 @@
+//! What is wrong with a cluster, as values. `SHOW STATUS` and `CHECK CLUSTER` return them, and every other view reads those.
+//!
+//! To add a problem, add a row to the table of [`ProblemKind`], and return it from the survey.
+
+mod problem;
+mod spec;
+pub(crate) mod survey;
+mod table;
+
+pub use problem::{Problem, ProblemSubject};
+pub use spec::{ProblemSeverity, ProblemSpec};
+pub use table::{PROBLEMS, ProblemKind};

@@ -1,0 +1,465 @@
+//! Finds the problems of nodes and databases. Pure.
+
+use super::problem::{Problem, ProblemSubject};
+use super::spec::ProblemSeverity;
+use super::table::ProblemKind;
+use crate::context::RingRow;
+use crate::inspection::NodePauses;
+use crate::language::quote;
+use crate::reachability::Reachability;
+use crate::timestamp::iso8601;
+use quorate_fleet::{Layout, follows};
+use quorate_geo::{GeoRow, GeoState};
+use quorate_governor::exchange::ThrottleReport;
+use quorate_model::backups::ArchiveRecord;
+use quorate_model::disk::Size;
+use quorate_model::imports::{IMPORT_STATE, STALLED};
+use quorate_model::settings::RECOVERY_TIME;
+use quorate_model::{
+    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, ReplicaId,
+    ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
+};
+use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
+use quorate_throttle::{Mode, Resource};
+use std::collections::BTreeMap;
+
+/// Why no majority confirms the map.
+pub fn of_majority(found: &Reachability) -> ProblemKind {
+    let Some(nodes) = found.missing_majority() else { return ProblemKind::NoLeader };
+    match found.best_survivors().first().map(|node| found.names(&[*node].into())) {
+        Some(survivor) if found.is_map_lost() => {
+            ProblemKind::MapLost { nodes: found.names(&found.emptied_voters()), survivor }
+        }
+        Some(survivor) => ProblemKind::NoMajority { nodes, survivor },
+        None => ProblemKind::NeverJoined { nodes },
+    }
+}
+
+pub fn of_missing_backups(map: &PartitionMap) -> Option<ProblemKind> {
+    let mut without = map.databases.values().filter(|database| {
+        map.archive_policy(database).address.is_none()
+            && map.database_value(database.id, &quorate_model::regions::servers::IS_DRILL).is_none()
+    });
+    let first = map.full_name(without.next()?);
+    let databases = match without.count() {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    };
+    Some(ProblemKind::NoBackups { databases })
+}
+
+pub fn of_disk(disk: &DiskReport) -> Option<ProblemKind> {
+    let directory = disk.directory.clone();
+    let free = Size(disk.free_bytes).to_string();
+    let total = Size(disk.total_bytes).to_string();
+    match &disk.state {
+        DiskState::Healthy => None,
+        DiskState::NearlyFull => Some(ProblemKind::DiskNearlyFull { directory, free, total }),
+        DiskState::Full => Some(ProblemKind::DiskFull { directory, free, total }),
+        DiskState::Failing(error) => Some(ProblemKind::DiskFailing { directory, error: error.clone() }),
+    }
+}
+
+/// What the map knows to be wrong with the archive that a database writes, with the state for `SHOW BACKUPS`.
+pub fn of_archive(database: &Database, record: &ArchiveRecord) -> Option<(&'static str, ProblemKind)> {
+    let contents = record.contents_of(database);
+    let open_gap =
+        contents.filter(|contents| contents.base.is_none()).and_then(|contents| contents.gaps.last());
+    let base_error = record.base_errand.error.clone();
+    if record.is_failing {
+        Some(("failing", ProblemKind::ArchiveFailing))
+    } else if let Some(gap) = open_gap {
+        let from = gap.from.to_string();
+        let to = gap.to.to_string();
+        let kind = match base_error {
+            Some(error) => ProblemKind::ArchiveGapStays { from, to, error },
+            None => ProblemKind::ArchiveGap { from, to },
+        };
+        Some(("gap", kind))
+    } else if let Some(error) = base_error {
+        Some(("failing", ProblemKind::BaseBackupFailed { error }))
+    } else {
+        let error = record.proof.as_ref()?.failure.clone()?;
+        Some(("damaged", ProblemKind::BackupDamaged { error }))
+    }
+}
+
+/// What is wrong with the copies of a database in the other region. A closed database has a problem of its own.
+pub fn of_geo(row: &GeoRow) -> Option<Problem> {
+    let loss = match row.lag_ms.zip(row.lag_bytes) {
+        Some((ms, bytes)) => format!("{} s, {}", ms / 1_000, Size(bytes)),
+        None => "an unknown number of commits".to_owned(),
+    };
+    let detail = row.detail.clone().unwrap_or("it reports no cause".to_owned());
+    let kind = match row.state {
+        GeoState::Streaming if row.role == "owner" && row.copies.is_some_and(|copies| copies < 3) => {
+            ProblemKind::GeoCopyMissing { progress: detail }
+        }
+        GeoState::Streaming | GeoState::Off | GeoState::Closed | GeoState::Switching => return None,
+        GeoState::Seeding => ProblemKind::GeoSeeding { progress: detail },
+        GeoState::Ending => ProblemKind::GeoEnding { region: quote::name(&row.region) },
+        GeoState::Kept => ProblemKind::GeoKept { reason: detail },
+        GeoState::Lagging => ProblemKind::GeoLagging { loss, progress: detail },
+        GeoState::Failing => ProblemKind::GeoFailing { loss, error: detail },
+    };
+    Some(Problem::new(
+        ProblemSubject::Geo { server: row.server.clone(), database: row.database.clone() },
+        kind,
+    ))
+}
+
+/// A loss that no replica can repair.
+pub fn of_lost_rows(map: &PartitionMap, database: &Database) -> Option<Problem> {
+    let (file, found_ms) = map.overwritten(database).next()?;
+    let kind = ProblemKind::RowsLost { file: file.to_string(), time: iso8601(found_ms) };
+    Some(Problem::new(ProblemSubject::database(map, database), kind))
+}
+
+/// The cluster as one node has just seen it.
+pub struct ClusterSurvey<'a> {
+    pub map: &'a PartitionMap,
+    pub layout: &'a Layout<'a>,
+    pub ring: &'a [RingRow],
+    pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
+    pub disks: &'a BTreeMap<NodeId, Vec<DiskReport>>,
+    pub throttles: &'a BTreeMap<NodeId, ThrottleReport>,
+    pub pauses: &'a BTreeMap<NodeId, NodePauses>,
+    pub stuck_syncs: &'a BTreeMap<NodeId, BTreeMap<DatabaseId, String>>,
+    pub has_majority: bool,
+    pub replace_after_ms: u64,
+    pub now_ms: u64,
+}
+
+impl ClusterSurvey<'_> {
+    pub fn of_node(&self, node: &NodeRecord) -> Vec<Problem> {
+        let map = self.map;
+        let id = node.id;
+        let problem = |kind| Problem::new(ProblemSubject::Node(node.name.clone()), kind);
+        if map.roster.removed.contains(&id) {
+            return vec![problem(ProblemKind::NodeShutOut)];
+        }
+        let mut all = Vec::from_iter(self.silence(id));
+        all.extend(self.disks.get(&id).into_iter().flatten().filter_map(of_disk));
+        let busy = self.throttles.get(&id).and_then(|report| report.condition.busy.clone());
+        all.extend(busy.map(|reason| ProblemKind::NodeBusy { reason }));
+        for pause in self.pauses.get(&id).into_iter().flatten() {
+            let paused = pause
+                .map_or(Some("all databases".to_owned()), |id| Some(map.full_name(map.databases.get(&id)?)));
+            all.extend(paused.map(|databases| ProblemKind::NodePaused { databases }));
+        }
+        if map.is_leaving(id) {
+            all.push(ProblemKind::NodeLeaving { progress: crate::removal::progress(self.layout, id) });
+        }
+        all.extend(self.drain(id));
+        all.into_iter().map(problem).collect()
+    }
+
+    fn silence(&self, node: NodeId) -> Option<ProblemKind> {
+        let answers = self.disks.contains_key(&node);
+        let Some(suspected) = self.ring.iter().find(|row| row.node == node && row.state != "alive") else {
+            return (!answers).then_some(ProblemKind::NodeUnreachable);
+        };
+        let time =
+            suspected.last_heartbeat_ms.map_or("some time".to_owned(), |ms| format!("{} s", ms / 1_000));
+        Some(match suspected.state.as_str() {
+            _ if answers => ProblemKind::HeartbeatsLost,
+            "down" => ProblemKind::NodeDown { time },
+            _ => ProblemKind::NodeSuspect { time },
+        })
+    }
+
+    fn drain(&self, node: NodeId) -> Option<ProblemKind> {
+        let drain = self.map.fleet.drains.get(&node)?;
+        let progress = self.layout.drain_progress(node, drain.goal);
+        let goal = crate::fleet::drain_goal_text(drain.goal, drain.until_ms, progress.is_none());
+        Some(match progress {
+            Some(progress) => ProblemKind::NodeDraining { goal, progress },
+            None => ProblemKind::NodeDrained { goal },
+        })
+    }
+
+    /// The copies that a commit could reach now.
+    pub fn working_copies(&self, database: &Database) -> usize {
+        let counts = |replica: &ReplicaId| database.counts_copy(*replica);
+        database.copies().filter(counts).filter(|replica| self.works(database, *replica)).count()
+    }
+
+    fn works(&self, database: &Database, replica: ReplicaId) -> bool {
+        if self.is_dormant(database) {
+            let has_failed =
+                self.reports.get(&replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)));
+            return !has_failed
+                && database.node_of(replica).is_some_and(|node| self.disks.contains_key(&node));
+        }
+        self.reports.get(&replica).is_some_and(|report| match replica == database.current.primary {
+            true => report.is_healthy(),
+            false => follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() }),
+        })
+    }
+
+    /// A database's most urgent problem.
+    pub fn of_database(&self, database: &Database) -> Option<Problem> {
+        let problem = |kind| Problem::new(ProblemSubject::database(self.map, database), kind);
+        let damage = of_lost_rows(self.map, database).or_else(|| self.damage(database));
+        let lacks_copies = self.working_copies(database) < database.copies as usize;
+        let missing = || self.missing_copies(database);
+        if database.is_following() {
+            if lacks_copies {
+                return Some(problem(ProblemKind::FollowerCopiesMissing { missing: missing() }));
+            }
+            return Some(Problem { state: "following", ..problem(self.operation(database)?) });
+        }
+        if let Some(geo) = self.map.geo_of(database).filter(|geo| geo.is_closed()) {
+            return Some(problem(ProblemKind::AwaitsRegion { region: geo.region.clone() }));
+        }
+        if self.is_dormant(database) {
+            return damage
+                .or_else(|| Some(Problem { state: "asleep", ..problem(self.of_sleeper(database)?) }));
+        }
+        if database.is_in_planned_change() {
+            let state = database.phase.name();
+            let kind =
+                self.operation(database).unwrap_or(ProblemKind::InTransition { phase: state.to_owned() });
+            let note = Problem { state, ..problem(kind) };
+            return damage.filter(|_| !database.is_dropping()).or(Some(note));
+        }
+        let wraparound = self.wraparound(database).map(problem);
+        let critical = wraparound
+            .iter()
+            .chain(&damage)
+            .find(|found| found.severity() == ProblemSeverity::Critical)
+            .cloned();
+        critical
+            .or_else(|| self.refusal(database).map(problem))
+            .or(damage)
+            .or_else(|| lacks_copies.then(|| problem(ProblemKind::CopiesMissing { missing: missing() })))
+            .or(wraparound)
+            .or_else(|| self.of_serving(database).map(problem))
+    }
+
+    /// Why clients' writes wait or are refused.
+    fn refusal(&self, database: &Database) -> Option<ProblemKind> {
+        let gate =
+            database.primary().and_then(|primary| self.reports.get(&primary)).map(|report| report.gate);
+        if !matches!(gate, Some(GateReport::Open(term)) if term.same_term(database.epoch)) {
+            return Some(self.why_closed(database));
+        }
+        if database.is_read_only() {
+            return Some(ProblemKind::ReadOnly { missing: self.missing_copies(database) });
+        }
+        let voters = database.current.voters.iter().filter(|voter| self.works(database, **voter)).count();
+        if voters < database.current.k as usize {
+            return Some(ProblemKind::CommitsStalled { missing: self.missing_copies(database) });
+        }
+        let throttles = self.throttles.values().filter_map(|report| report.databases.get(&database.id));
+        let verdict = throttles.flat_map(|of| &of.verdicts).max_by_key(|verdict| verdict.mode)?;
+        match verdict.mode {
+            Mode::None => None,
+            mode if mode < Mode::NoWrites => Some(ProblemKind::Throttled { reason: verdict.message() }),
+            _ => Some(ProblemKind::WritesRefused { reason: verdict.message() }),
+        }
+    }
+
+    /// The problem of a database that commits on all its copies.
+    fn of_serving(&self, database: &Database) -> Option<ProblemKind> {
+        let is_importing = self.map.is_importing(database.id);
+        let is_stalled = is_importing && self.map.database_fact(database.id, IMPORT_STATE) == Some(STALLED);
+        self.archive(database)
+            .or_else(|| self.stuck_roles(database))
+            .or_else(|| self.replay_lag(database))
+            .or_else(|| self.slot_trouble(database))
+            .or(is_stalled.then_some(ProblemKind::ImportStalled))
+            .or_else(|| self.operation(database))
+            .or_else(|| self.rollback(database))
+            .or(is_importing.then_some(ProblemKind::Importing))
+            .or(self.own_suspension(database).then_some(ProblemKind::FailoverSuspended))
+            .or(database.current.is_single().then_some(ProblemKind::SingleCopy))
+    }
+
+    fn archive(&self, database: &Database) -> Option<ProblemKind> {
+        of_archive(database, self.map.backups.written(database.id)?).map(|(_, kind)| kind)
+    }
+
+    fn stuck_roles(&self, database: &Database) -> Option<ProblemKind> {
+        let error = self.stuck_syncs.get(&database.primary_node()?)?.get(&database.id)?.clone();
+        Some(ProblemKind::RolesStuck { error })
+    }
+
+    fn rollback(&self, database: &Database) -> Option<ProblemKind> {
+        let parameters =
+            self.map.rollbacks(database).into_keys().reduce(|all, name| format!("{all}, {name}"))?;
+        Some(ProblemKind::ParameterRolledBack { parameters })
+    }
+
+    fn operation(&self, database: &Database) -> Option<ProblemKind> {
+        let operation = self.map.operations.get(&database.operation?)?;
+        let step = match self.copy_progress(database) {
+            Some(progress) => format!("{}; {progress}", operation.step),
+            None => operation.step.to_string(),
+        };
+        Some(ProblemKind::OperationRunning {
+            id: operation.id.to_string(),
+            kind: operation.kind.name().to_owned(),
+            step,
+        })
+    }
+
+    fn copy_progress(&self, database: &Database) -> Option<String> {
+        database.learners().find_map(|id| self.reports.get(&id)?.progress())
+    }
+
+    fn is_dormant(&self, database: &Database) -> bool {
+        self.map.is_closed_for_sleep(database, self.now_ms)
+    }
+
+    fn of_sleeper(&self, database: &Database) -> Option<ProblemKind> {
+        let working = self.working_copies(database);
+        if !self.has_majority {
+            Some(ProblemKind::WakeNeedsMajority)
+        } else if !self.map.is_dormant(database, self.now_ms) {
+            Some(ProblemKind::WakeNeedsMemory)
+        } else if self.map.waits_for_turn(database, self.now_ms) {
+            Some(ProblemKind::WakeQueued)
+        } else if working >= database.copies as usize {
+            self.archive(database)
+        } else if working > database.current.k as usize {
+            Some(ProblemKind::CopiesMissing { missing: self.missing_copies(database) })
+        } else {
+            Some(ProblemKind::WakeNeedsCopies { missing: self.missing_copies(database) })
+        }
+    }
+
+    fn slot_trouble(&self, database: &Database) -> Option<ProblemKind> {
+        let all = self.reports.get(&database.current.primary)?.details.slots.as_ref()?;
+        all.slots.iter().filter(|report| !report.is_temporary).find_map(|report| {
+            let slot = quote::name(&report.name);
+            if report.lost.is_some() {
+                Some(ProblemKind::SlotLost { slot })
+            } else if report.retained_bytes > all.limit_bytes / 2 {
+                Some(ProblemKind::SlotBehind { slot })
+            } else {
+                (!all.is_protected).then_some(ProblemKind::SlotUnprotected { slot })
+            }
+        })
+    }
+
+    fn wraparound(&self, database: &Database) -> Option<ProblemKind> {
+        let near = database.copies().find_map(|id| self.reports.get(&id)?.details.wraparound.as_ref())?;
+        let millions = near.ids_left / 1_000_000;
+        let blocker = near.blocker.clone().unwrap_or("any old transaction".to_owned());
+        Some(match near.ids_left < Wraparound::SOFT_LIMIT {
+            true => ProblemKind::WraparoundReached { millions, blocker },
+            false => ProblemKind::WraparoundNear { millions, blocker },
+        })
+    }
+
+    fn damage(&self, database: &Database) -> Option<Problem> {
+        let map = self.map;
+        let replica = map.damaged(database).next()?;
+        let damage = map.damage(database, replica)?;
+        let node = map.name_of(database.node_of(replica)?);
+        let reason = damage.reason.clone();
+        let subject = ProblemSubject::database(map, database);
+        if database.current.members().all(|id| map.is_damaged(database, id)) {
+            return Some(Problem::new(subject, ProblemKind::AllReplicasDamaged { node, reason }));
+        }
+        let sound = database
+            .current
+            .members()
+            .filter(|id| !map.is_damaged(database, *id) && self.works(database, *id));
+        let is_primary_damaged = map.is_damaged(database, database.current.primary);
+        let kind = match self.copy_progress(database) {
+            Some(progress) => ProblemKind::ReplicaRebuilding { node, reason, progress },
+            None if is_primary_damaged && map.is_failover_suspended(SettingOwner::Database(database)) => {
+                ProblemKind::RebuildHeld { node, reason }
+            }
+            None if map.awaits_scrub(database, replica) && !is_primary_damaged => {
+                let progress = self.reports.get(&database.current.primary).and_then(ReplicaReport::progress);
+                let progress = progress.unwrap_or("a scrub begins".to_owned());
+                ProblemKind::RebuildAwaitsScrub { node, reason, progress }
+            }
+            None if sound.count() < 2 => ProblemKind::RebuildNeedsReplicas { node, reason },
+            None => ProblemKind::ReplicaRebuilding { node, reason, progress: "it has begun".to_owned() },
+        };
+        let state = if damage.is_requested { "rebuilding" } else { "damaged" };
+        Some(Problem { subject, kind, state })
+    }
+
+    /// Whether its failover is suspended, and not that of the whole cluster.
+    fn own_suspension(&self, database: &Database) -> bool {
+        self.map.is_failover_suspended(SettingOwner::Database(database))
+            && !self.map.is_failover_suspended(SettingOwner::Cluster)
+    }
+
+    fn replay_lag(&self, database: &Database) -> Option<ProblemKind> {
+        let voters = database.current.voters.iter().filter_map(|id| self.reports.get(id));
+        let limit_ms = self.map.limit_setting(database, &RECOVERY_TIME)? * 1_000;
+        if let Some(report) = voters
+            .max_by_key(|report| report.details.replay_lag_ms)
+            .filter(|r| r.details.replay_lag_ms > limit_ms)
+        {
+            let node = self.map.name_of(report.node);
+            return Some(ProblemKind::ReplayLagging { node, backlog: report.progress()? });
+        }
+        let mut verdicts = self
+            .throttles
+            .values()
+            .filter_map(|report| report.databases.get(&database.id))
+            .flat_map(|of| &of.verdicts);
+        verdicts
+            .find(|verdict| verdict.resource == Resource::ReplayLag)
+            .map(|verdict| ProblemKind::WritersSlowed { reason: verdict.message() })
+    }
+
+    fn why_closed(&self, database: &Database) -> ProblemKind {
+        if !self.has_majority {
+            return ProblemKind::FailoverNeedsMajority;
+        }
+        let lacks_primary = database.primary().is_some() || database.is_electing();
+        if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
+            return ProblemKind::FailoverHeld;
+        }
+        let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
+        let silent = explanation.rows.iter().filter(|row| row.position.is_none());
+        let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
+        match database.has_lost_quorum() {
+            true if silent.is_empty() => ProblemKind::NeedsForcedRecovery,
+            true => ProblemKind::QuorumLost { nodes: silent.join(" or ") },
+            false => ProblemKind::FailingOver,
+        }
+    }
+
+    /// Completes "The database waits for".
+    fn missing_copies(&self, database: &Database) -> String {
+        let is_missing = |id: &ReplicaId| !self.works(database, *id) || !database.counts_copy(*id);
+        let describe = |id: ReplicaId| {
+            let replica = database.replicas.get(&id)?;
+            let name = self.map.name_of(replica.node);
+            let what = match self.reports.get(&id).map(|report| &report.run) {
+                None => name,
+                Some(run) if run.is_responsive() && run.reason().is_none() => {
+                    format!("the copy on {name} to catch up")
+                }
+                Some(run) => format!("the copy on {name} ({})", run.reason().unwrap_or(run.name())),
+            };
+            let progress = self.reports.get(&id).and_then(ReplicaReport::progress);
+            let what = what + &progress.map(|progress| format!(": {progress}")).unwrap_or_default();
+            let is_replaced = self.has_majority && self.map.drain_goal(replica.node).is_none();
+            Some(match replica.state {
+                ReplicaState::Down { since_ms }
+                    if is_replaced && self.layout.lack_of_place(database).is_none() =>
+                {
+                    let at = iso8601(since_ms.saturating_add(self.replace_after_ms));
+                    format!("{what}, or a new copy from {} UTC", at.get(11..19)?)
+                }
+                _ => what,
+            })
+        };
+        let parts = Vec::from_iter(database.copies().filter(is_missing).filter_map(describe));
+        let awaited = if parts.is_empty() { "a new copy".to_owned() } else { parts.join(" and for ") };
+        match self.layout.lack_of_place(database).filter(|_| self.has_majority) {
+            Some(lack) => format!("{awaited}; it has {lack}"),
+            None => awaited,
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Every problem: its fields, code, severity and state, what is wrong, and the next step.
+//!
+//! [`ProblemSpec`] explains the placeholders. A code never changes its meaning; the sentences may change.
+
+use super::spec::{ProblemSeverity, ProblemSpec};
+
+macro_rules! problems {
+    ($(
+        $variant:ident $({ $($field:ident: $type:ty),* })? = $code:literal, $severity:ident, $state:literal,
+        $message:literal, $next_step:literal;
+    )*) => {
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum ProblemKind {
+            $($variant $({ $($field: $type),* })?,)*
+        }
+
+        /// Numbers the rows of the table.
+        enum Row {
+            $($variant,)*
+        }
+
+        pub const PROBLEMS: &[ProblemSpec] = &[$(ProblemSpec {
+            code: $code,
+            severity: ProblemSeverity::$severity,
+            state: $state,
+            fields: &[$($(stringify!($field)),*)?],
+            message: $message,
+            next_step: $next_step,
+        },)*];
+
+        impl ProblemKind {
+            pub fn spec(&self) -> &'static ProblemSpec {
+                match self {
+                    $(ProblemKind::$variant { .. } => &PROBLEMS[Row::$variant as usize],)*
+                }
+            }
+
+            pub(super) fn values(&self) -> Vec<(&'static str, String)> {
+                match self {
+                    $(ProblemKind::$variant $({ $($field),* })? => {
+                        vec![$($((stringify!($field), $field.to_string())),*)?]
+                    })*
+                }
+            }
+        }
+    };
+}
+
+problems! {
+    // The cluster.
+    NoMajority { nodes: String, survivor: String } = "no_majority", Critical, "no majority",
+        "Nothing can fail over or be changed: {nodes}.",
+        "Start the missing nodes. Only if they are lost for good, run `quorate recover-cluster` on {survivor}.";
+    MapLost { nodes: String, survivor: String } = "map_lost", Critical, "no majority",
+        "No majority can form again, because the cluster map is lost on {nodes}.",
+        "Run `quorate recover-cluster` on {survivor}.";
+    NeverJoined { nodes: String } = "never_joined", Critical, "no majority",
+        "No node that answers has read the cluster map yet: {nodes}.",
+        "Start the other nodes, and open the peer port between them.";
+    NoLeader = "no_leader", Critical, "no majority",
+        "Enough nodes answer, but they are still waiting for a leader.",
+        "An election takes a few seconds. If this lasts, run `quorate doctor`.";
+    ClusterFailoverSuspended = "cluster_failover_suspended", Note, "healthy",
+        "Automatic failover is suspended for the cluster.",
+        "When the maintenance is over, run `ALTER CLUSTER RESET failover`.";
+    NoBackups { databases: String } = "no_backups", Note, "healthy",
+        "There are no backups of {databases}.",
+        "Set them up with `ALTER CLUSTER SET archive = 's3://bucket/prefix'`.";
+
+    // Nodes.
+    NodeDown { time: String } = "node_down", Degraded, "down",
+        "The node has been silent for {time}.",
+        "Start its daemon, or check its network with `quorate doctor`. If the machine is lost for good, run `quorate remove {name}`.";
+    NodeSuspect { time: String } = "node_suspect", Degraded, "suspect",
+        "The node has been silent for {time}, and may be down.",
+        "Start its daemon, or check its network with `quorate doctor`.";
+    NodeUnreachable = "node_unreachable", Degraded, "unreachable",
+        "The node does not answer calls.",
+        "Check its load, and its network with `quorate doctor`.";
+    HeartbeatsLost = "heartbeats_lost", Degraded, "suspect",
+        "The node answers calls, but its heartbeats do not arrive.",
+        "Open the peer port for UDP, and check it with `quorate doctor`.";
+    DiskNearlyFull { directory: String, free: String, total: String } = "disk_nearly_full", Degraded, "short of disk",
+        "The disk of {directory} is nearly full: {free} of {total} are free.",
+        "Make room there, or give the node a larger disk.";
+    DiskFull { directory: String, free: String, total: String } = "disk_full", Degraded, "short of disk",
+        "The disk of {directory} is full: {free} of {total} are free.",
+        "Make room there. Replicas that wait for space then go on by themselves.";
+    DiskFailing { directory: String, error: String } = "disk_failing", Degraded, "short of disk",
+        "The disk of {directory} fails: {error}.",
+        "Look at the machine's kernel log, and replace the disk if it is broken.";
+    NodeBusy { reason: String } = "node_busy", Degraded, "busy",
+        "The node is overloaded: {reason}.",
+        "See who is throttled with `SHOW THROTTLE`. Then run `quorate rebalance`, or add a node.";
+    NodePaused { databases: String } = "node_paused", Degraded, "paused",
+        "The node's clients of {databases} wait because of a pause.",
+        "Connect to the database pgbouncer on that node's admin port, and run `RESUME`.";
+    AuditFailing { error: String } = "audit_failing", Degraded, "audit failing",
+        "The node's audit trail is failing: {error}.",
+        "Check the node's data disk, and its network with `quorate doctor`.";
+    NodeShutOut = "node_shut_out", Note, "shut out",
+        "The node was removed, and is forgotten when its replicas are replaced or dropped.",
+        "If this lasts, find its replicas with `SHOW REPLICAS`, and add a node for them.";
+    NodeLeaving { progress: String } = "node_leaving", Note, "leaving",
+        "The node is being removed: {progress}.",
+        "Wait for the removal, or stop it with `CANCEL REMOVAL {target}`.";
+    NodeDraining { goal: String, progress: String } = "node_draining", Note, "draining",
+        "The node is being drained ({goal}): {progress}.",
+        "Wait for the drain, or stop it with `quorate undrain {name}`.";
+    NodeDrained { goal: String } = "node_drained", Note, "drained",
+        "The node's drain ({goal}) is done.",
+        "When the maintenance is over, run `quorate undrain {name}`.";
+
+    // Background tasks.
+
+    // Databases that cannot commit.
+    FailingOver = "failing_over", Critical, "closed",
+        "No primary takes clients until the failover has ended.",
+        "A failover takes a few seconds. If this lasts, run `quorate explain {name}`.";
+    FailoverNeedsMajority = "failover_needs_majority", Critical, "closed",
+        "No primary takes clients, and a failover needs a majority of nodes.",
+        "Start the missing nodes.";
+    FailoverHeld = "failover_held", Critical, "closed",
+        "No primary takes clients, and failover is suspended.",
+        "Bring the primary back, or let a secondary take over with `ALTER DATABASE {target} SET failover = automatic`.";
+    QuorumLost { nodes: String } = "quorum_lost", Critical, "closed",
+        "Too few replicas answer for a safe failover. The database waits for {nodes}.",
+        "Bring one of those nodes back. If they are lost for good, run `quorate explain {name}`.";
+    NeedsForcedRecovery = "needs_forced_recovery", Critical, "closed",
+        "No replica is known to have every commit, so only a forced recovery can open the database.",
+        "See what that would lose with `quorate explain {name}`.";
+    AwaitsRegion { region: String } = "awaits_region", Critical, "closed",
+        "The database stays closed until region {region} answers.",
+        "Check the link and the other region with `SHOW GEO`.";
+    CommitsStalled { missing: String } = "commits_stalled", Critical, "stalled",
+        "Nothing commits, because too few secondaries follow the primary. The database waits for {missing}.",
+        "Bring one of its nodes back, or add a node.";
+    ReadOnly { missing: String } = "read_only", Critical, "read-only",
+        "The database is read-only until it has a secondary. It waits for {missing}.",
+        "Bring one of its nodes back, or add a node.";
+
+    // Replicas.
+    CopiesMissing { missing: String } = "copies_missing", Degraded, "open",
+        "The database lacks a copy, and waits for {missing}.",
+        "Bring missing nodes back. Otherwise their copies are rebuilt, if another node has room.";
+    FollowerCopiesMissing { missing: String } = "follower_copies_missing", Degraded, "following",
+        "The database follows another region with too few copies. It waits for {missing}.",
+        "Bring its nodes back: a failover to this region needs these copies.";
+    ReplayLagging { node: String, backlog: String } = "replay_lagging", Degraded, "lagging",
+        "The copy on {node} has {backlog}, which is above recovery_time.",
+        "Check that node's disk, or lower the database's log_rate.";
+    SingleCopy = "single_copy", Note, "open",
+        "The database has one copy, for development only: it has no failover and no backups.",
+        "Keep data that matters in a cluster of three or more nodes.";
+    FailoverSuspended = "failover_suspended", Note, "open",
+        "Automatic failover is suspended for this database.",
+        "When the maintenance is over, reset the setting failover. To see where it is set, run `SHOW SETTINGS OF {target}`.";
+
+    // Damage.
+    RowsLost { file: String, time: String } = "rows_lost", Critical, "damaged",
+        "Some rows may be lost on all replicas, because the primary wrote to {file} after it was cut short.",
+        "Compare its table with a restore from before {time}. Then run VACUUM FULL on the table, and `CHECK DATABASE {target}`.";
+    AllReplicasDamaged { node: String, reason: String } = "all_replicas_damaged", Critical, "damaged",
+        "The damage cannot be repaired, because no replica is sound. On {node}, {reason}.",
+        "Restore a backup, or drop what is damaged and run `CHECK DATABASE {target}`.";
+    ReplicaRebuilding { node: String, reason: String, progress: String } = "replica_rebuilding", Degraded, "damaged",
+        "The copy on {node} is being rebuilt ({reason}): {progress}.",
+        "Wait for the rebuild. If the copy was damaged, check that node's disk.";
+    RebuildAwaitsScrub { node: String, reason: String, progress: String } = "rebuild_awaits_scrub", Degraded, "damaged",
+        "The copy on {node} will be rebuilt ({reason}), but its source is checked first: {progress}.",
+        "Wait for the rebuild. If the copy was damaged, check that node's disk.";
+    RebuildNeedsReplicas { node: String, reason: String } = "rebuild_needs_replicas", Degraded, "damaged",
+        "The copy on {node} must be rebuilt ({reason}), which needs two other replicas that run.",
+        "Bring the database's other nodes back.";
+    RebuildHeld { node: String, reason: String } = "rebuild_held", Degraded, "damaged",
+        "The copy on {node} must be rebuilt ({reason}), but the primary cannot move while failover is suspended.",
+        "Let a secondary take over with `ALTER DATABASE {target} SET failover = automatic`.";
+    WraparoundNear { millions: u64, blocker: String } = "wraparound_near", Degraded, "wraparound",
+        "Only {millions} million transaction ids are left, and writes stop when they run out.",
+        "End {blocker}. Then run VACUUM, with the login from `GRANT SUPERUSER ON {target} REASON 'wraparound'`.";
+    WraparoundReached { millions: u64, blocker: String } = "wraparound_reached", Critical, "wraparound",
+        "Writes are refused, because only {millions} million transaction ids are left.",
+        "End {blocker}. Then run VACUUM, with the login from `GRANT SUPERUSER ON {target} REASON 'wraparound'`.";
+
+    // Limits.
+    Throttled { reason: String } = "throttled", Degraded, "throttled",
+        "Some writes are refused, because {reason}.",
+        "Find the limit with `SHOW THROTTLE`. Raise it, or lower the usage.";
+    WritesRefused { reason: String } = "writes_refused", Critical, "throttled",
+        "All writes are refused, because {reason}.",
+        "Find the limit with `SHOW THROTTLE`. Raise it, or relieve the node.";
+    WritersSlowed { reason: String } = "writers_slowed", Note, "slowed",
+        "Writers wait for a replica: {reason}.",
+        "If this lasts, check the secondaries' disks, or raise recovery_time.";
+
+    // Sleep.
+    WakeNeedsMajority = "wake_needs_majority", Critical, "asleep",
+        "The database cannot wake without a majority of nodes.",
+        "Start the missing nodes.";
+    WakeNeedsMemory = "wake_needs_memory", Critical, "asleep",
+        "Clients wait, because there is no memory for a wake.",
+        "Add nodes, or raise awake_memory.";
+    WakeQueued = "wake_queued", Critical, "asleep",
+        "Clients wait, because too many databases are waking.",
+        "Add nodes, or raise sleep_after.";
+    WakeNeedsCopies { missing: String } = "wake_needs_copies", Critical, "asleep",
+        "The database has too few copies to wake. It waits for {missing}.",
+        "Bring one of its nodes back.";
+
+    // Backups.
+    ArchiveFailing = "archive_failing", Degraded, "open",
+        "The database's log does not reach its archive, so a restore would lack commits.",
+        "Find the cause with `SHOW BACKUPS {target}`, and repair the archive.";
+    ArchiveGap { from: String, to: String } = "archive_gap", Degraded, "open",
+        "The archive lacks the log from {from} to {to}, and a base backup is due.",
+        "Follow the base backup with `SHOW BACKUPS {target}`.";
+    ArchiveGapStays { from: String, to: String, error: String } = "archive_gap_stays", Degraded, "open",
+        "The archive lacks the log from {from} to {to}, and the last base backup failed {error}.",
+        "Remove the cause, and run `BACKUP DATABASE {target}`.";
+    BaseBackupFailed { error: String } = "base_backup_failed", Degraded, "open",
+        "The last base backup failed {error}.",
+        "Remove the cause, and run `BACKUP DATABASE {target}`.";
+    BackupDamaged { error: String } = "backup_damaged", Degraded, "open",
+        "The backup failed its last proof: {error}.",
+        "Run `BACKUP DATABASE {target}`, and then `VERIFY BACKUP {target}`.";
+
+    // Roles, slots, imports and parameters.
+    RolesStuck { error: String } = "roles_stuck", Degraded, "roles",
+        "The database does not follow its server's roles: {error}.",
+        "End the transaction that holds a role. Look for it in pg_prepared_xacts and pg_stat_activity.";
+    SlotLost { slot: String } = "slot_lost", Degraded, "slots",
+        "The slot {slot} is lost, so its consumer has missed changes.",
+        "Run `DROP SLOT {slot} OF {target}`, and let the consumer start over.";
+    SlotBehind { slot: String } = "slot_behind", Degraded, "slots",
+        "The slot {slot} retains over half of the WAL that it may.",
+        "Start its consumer. If the slot is unused, run `DROP SLOT {slot} OF {target}`.";
+    SlotUnprotected { slot: String } = "slot_unprotected", Degraded, "slots",
+        "The slot {slot} has no copy on a voter, so a failover would lose it.",
+        "If this lasts, look at `SHOW SLOTS` and `SHOW REPLICAS`.";
+    ImportStalled = "import_stalled", Degraded, "import",
+        "The import does not follow its source, which keeps WAL for it.",
+        "Find the cause with `quorate logs {name}`. Repair it, or repeat the import's command with --abort.";
+    Importing = "importing", Note, "open",
+        "The database is being imported.",
+        "Follow the import with `SHOW IMPORTS`.";
+    ParameterRolledBack { parameters: String } = "parameter_rolled_back", Note, "open",
+        "A change of {parameters} was rolled back.",
+        "Find the reason with `SHOW PARAMETERS`, and set another value.";
+
+    // Operations and jobs.
+    OperationRunning { id: String, kind: String, step: String } = "operation_running", Note, "open",
+        "Operation {id} ({kind}) is running: {step}.",
+        "Follow it with `quorate wait {id}`.";
+    InTransition { phase: String } = "in_transition", Note, "switching",
+        "The database is in the phase {phase}.",
+        "If this lasts, look at `SHOW EVENTS`.";
+
+    // Copies in another region.
+    GeoFailing { loss: String, error: String } = "geo_failing", Degraded, "failing",
+        "Replication between the regions is failing: {error}. A failover would lose {loss}.",
+        "Check the link and the other region with `SHOW GEO`.";
+    GeoLagging { loss: String, progress: String } = "geo_lagging", Degraded, "lagging",
+        "The following region is behind: {progress}. A failover would lose {loss}.",
+        "Check the link's bandwidth, or lower the database's log_rate. Follow the lag with `SHOW GEO`.";
+    GeoCopyMissing { progress: String } = "geo_copy_missing", Note, "streaming",
+        "The following region has fewer than three copies: {progress}.",
+        "If this lasts, run `quorate status` in that region.";
+    GeoSeeding { progress: String } = "geo_seeding", Note, "seeding",
+        "The following region is getting its first copies: {progress}.",
+        "Follow them with `SHOW GEO`.";
+    GeoEnding { region: String } = "geo_ending", Note, "ending",
+        "Replication ends when region {region} has deleted its copies.",
+        "If that region is gone for good, run `DROP REGION {region}`.";
+    GeoKept { reason: String } = "geo_kept", Note, "kept",
+        "An earlier copy is kept, because {reason}.",
+        "Save what you need from the copy, and then purge it.";
+}
