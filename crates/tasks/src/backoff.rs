@@ -48,6 +48,12 @@ impl Backoff {
         tokio::time::sleep(self.next_delay()).await;
     }
 
+    /// The delay between checks of something that is about to finish: an eighth of the wait so far, within the bounds.
+    /// Doubling could make the whole wait twice as long.
+    pub fn poll_delay(&self, waited: Duration) -> Duration {
+        (waited / 8).min(self.limit).max(self.first)
+    }
+
     pub fn reset(&mut self) {
         self.failures = 0;
     }

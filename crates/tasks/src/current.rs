@@ -55,18 +55,21 @@ impl Drop for WaitGuard {
 /// Marks one round of a critical task's own loop, so that a round that hangs shows as stuck.
 pub fn begin_run() -> TaskRun {
     let entry = current();
+    let mut earlier_failures = 0;
     if let Some(entry) = &entry {
         let mut state = entry.state.lock();
         state.running += 1;
+        earlier_failures = state.failures;
         state.progress_at = Instant::now();
     }
-    TaskRun { entry, result: Some(Ok(())) }
+    TaskRun { entry, earlier_failures, result: Some(Ok(())) }
 }
 
-/// A run that is under way. Dropping it records a success.
+/// A run that is under way. Dropping it records a success, unless a [failure](report_failure) was reported meanwhile.
 #[must_use = "dropping it ends the run"]
 pub struct TaskRun {
     entry: Option<Arc<TaskEntry>>,
+    earlier_failures: u64,
     result: Option<Result<(), String>>,
 }
 
@@ -87,7 +90,9 @@ impl Drop for TaskRun {
         let Some(entry) = &self.entry else { return };
         let mut state = entry.state.lock();
         state.running -= 1;
-        if let Some(result) = self.result.take().filter(|_| !std::thread::panicking()) {
+        if let Some(result) = self.result.take().filter(|_| !std::thread::panicking())
+            && (result.is_err() || state.failures == self.earlier_failures)
+        {
             state.record(result, Instant::now());
         }
     }

@@ -156,23 +156,31 @@ impl Task {
     /// Supervises a loop that cannot be restarted. If it panics or returns before it is [stopped](Task::until), the
     /// daemon [exits](crate::critical_end). The loop marks its rounds with [`begin_run`].
     pub fn critical(self, work: impl Future<Output = ()> + Send + 'static) -> TaskFuture {
-        self.supervise(Box::pin(work), false)
+        self.supervise(Box::pin(work.map(|()| Err("its loop returned".into()))))
     }
 
     /// As [`critical`](Task::critical), for a loop that returns when its subject is gone or after its own cleanup.
     pub fn critical_until_done(self, work: impl Future<Output = ()> + Send + 'static) -> TaskFuture {
-        self.supervise(Box::pin(work), true)
+        self.supervise(Box::pin(work.map(Ok)))
     }
 
-    fn supervise(self, work: BoxFuture<'static, ()>, may_return: bool) -> TaskFuture {
+    /// As [`critical_until_done`](Task::critical_until_done), and an error ends the daemon too.
+    pub fn critical_with_result(
+        self,
+        work: impl Future<Output = Result<(), TaskError>> + Send + 'static,
+    ) -> TaskFuture {
+        self.supervise(Box::pin(work))
+    }
+
+    fn supervise(self, work: BoxFuture<'static, Result<(), TaskError>>) -> TaskFuture {
         let registration = TaskRegistration::new(TaskDescription { is_critical: true, ..self.description });
         let entry = registration.entry.clone();
         let stop = self.stop.clone();
         let supervised = async move {
             let cause = match catch_panic(&entry, work).await {
-                Ok(()) if may_return || stop.is_cancelled() => return,
-                Ok(()) => "its loop returned".to_owned(),
-                Err(TaskError(panic)) => panic,
+                Ok(Ok(())) => return,
+                Ok(Err(_)) if stop.is_cancelled() => return,
+                Ok(Err(TaskError(cause))) | Err(TaskError(cause)) => cause,
             };
             registry::record_critical_end(format!(
                 "the critical task {} ended: {cause}",
@@ -227,8 +235,22 @@ pub fn spawn_once<T: Send + 'static>(
 }
 
 fn spawn_boxed<T: Send + 'static>(name: &'static str, work: BoxFuture<'static, T>) -> JoinHandle<T> {
-    tokio::spawn(async move {
-        AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|payload| {
+    tokio::spawn(once(name, work))
+}
+
+/// As [`spawn_once`], on another runtime.
+pub fn spawn_once_on<T: Send + 'static>(
+    name: &'static str,
+    runtime: &tokio::runtime::Handle,
+    work: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    runtime.spawn(once(name, work.boxed()))
+}
+
+/// Records a panic of `work` under `name`, and lets it unwind further. For work that a `JoinSet` or a thread runs.
+pub fn once<F: Future>(name: &'static str, work: F) -> impl Future<Output = F::Output> {
+    AssertUnwindSafe(work).catch_unwind().map(move |outcome| {
+        outcome.unwrap_or_else(|payload| {
             registry::record_panic(name, &*payload);
             std::panic::resume_unwind(payload)
         })
@@ -258,9 +280,11 @@ async fn repeat(entry: Arc<TaskEntry>, schedule: Schedule, mut work: Box<dyn Rep
                 sleep(earliest).await;
             }
             match latest.map(|latest| latest.saturating_sub(earliest)) {
-                Some(Duration::ZERO) => tokio::task::coop::consume_budget().await,
+                Some(Duration::ZERO) => {}
                 limit => any_fired(&mut triggers, limit).await,
             }
+            // A task that is always due, or notifies itself, must not keep its thread.
+            tokio::task::coop::consume_budget().await;
             triggers.iter_mut().for_each(|trigger| trigger.clear());
             let _run = begin_run().without_result();
             work.run().await

@@ -15,7 +15,7 @@ mod trigger;
 
 pub use backoff::{Backoff, seed_jitter};
 pub use current::{TaskRun, begin_run, progress, report_failure, report_success, waiting};
-pub use driver::{NextRun, Task, TaskError, TaskFuture, TaskResult, spawn_once};
+pub use driver::{NextRun, Task, TaskError, TaskFuture, TaskResult, once, spawn_once, spawn_once_on};
 pub use keyed::KeyedTasks;
 pub use registry::{
     PlantedFault, TaskPanic, critical_end, panics, plant_fault, snapshot, stuck_critical_task,

@@ -140,3 +140,40 @@ fn delays_double_up_to_the_limit_with_seeded_jitter() {
     assert_ne!(delays(1), delays(2));
     assert!(delays(1)[3..].iter().all(|delay| (3_750..=5_000).contains(&delay.as_millis())));
 }
+
+#[test]
+fn a_second_of_polling_takes_few_checks_and_a_short_wait_is_not_prolonged() {
+    let ms = Duration::from_millis;
+    let backoff = Backoff::new(ms(1), ms(50));
+    let checks: Vec<_> = std::iter::successors(Some(ms(0)), |at| Some(*at + backoff.poll_delay(*at)))
+        .take_while(|at| *at < ms(1_000))
+        .collect();
+    assert!(checks.len() < 60, "{}", checks.len());
+    assert_eq!(checks[8], ms(8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_run_can_be_delayed() {
+    succeeding(Task::new("delayed").first_run_after(Duration::from_secs(5))).spawn();
+    pass(4).await;
+    assert_eq!(status("delayed").runs, 0);
+    pass(2).await;
+    assert_eq!(status("delayed").runs, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_round_does_not_hide_its_failure() {
+    let rounds = async {
+        let run = begin_run();
+        report_failure("no disk");
+        drop(run);
+        pass(2).await;
+        drop(begin_run());
+        pending().await
+    };
+    Task::new("rounds").critical(rounds).spawn();
+    pass(1).await;
+    assert_eq!(status("rounds").last_result, Some(Err("no disk".to_owned())));
+    pass(2).await;
+    assert_eq!(status("rounds").last_result, Some(Ok(())));
+}
