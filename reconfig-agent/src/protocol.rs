@@ -3,65 +3,85 @@
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Order, OrderError, OrderReply};
 use crate::instance::{AnchorFile, AnchorListing};
+use bytes::Bytes;
 use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_model::{
     Capacity, CapacityGoal, DiskReport, Epoch, Extensible, Lsn, NodeId, PartitionMap, ReplicaDetails,
     ReplicaId, ReplicaReport,
 };
-use quorate_transport::{PeerNetwork, RpcError, Service, decode, encode};
+use quorate_transport::{PeerNetwork, PeerProtocol, RpcError, Service, TypedCalls, decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum AgentRequest {
-    /// Checks that the node's runtime responds.
-    Ping,
-    /// From the coordinator to a replica's node.
-    Order(Order),
-    /// Asks for the reports of the node's replicas.
-    Reports,
-    /// From every node to the coordinator, regularly: the reports of all its replicas.
-    Push(Vec<ReplicaReport>),
-    /// From a primary to a voter: asks it to confirm that it has promised no newer term.
-    Confirm { voter: ReplicaId, epoch: Epoch },
-    /// From any node to the coordinator: an operator suspects this node.
-    Doubt(NodeId),
-    /// Asks for the state of the node's disks. Since 0.2.
-    Disks,
-    /// Asks for the settings that the node's replicas run with. Since 0.3.
-    Capacities,
-    /// From the coordinator: one step of a change of settings. Since 0.3.
-    ApplyCapacity(CapacityOrder),
-    /// Between two pushes: the reports that are news. Since 0.6.
-    PushNews(Vec<ReplicaReport>),
-    /// From a primary to a replica, which first replays the WAL before `after`. Since 0.9.
-    Scrub { replica: ReplicaId, after: Lsn, request: ScrubRequest },
-    /// From a standby to its primary. Since 0.9.
-    Anchor { primary: ReplicaId, standby: ReplicaId, request: AnchorRequest },
+quorate_transport::requests! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub enum AgentRequest -> AgentResponse, handled as IncomingAgent {
+        /// Checks that the node's runtime responds.
+        Ping as PingNode -> () => { () = Done },
+        /// From the coordinator to a replica's node.
+        Order(order: Order) as ExecuteOrder -> Result<OrderReply, OrderError> => OrderResult,
+        /// Asks for the reports of the node's replicas.
+        Reports as GetReplicaReports -> Vec<ReplicaReport> => Reports,
+        /// From every node to the coordinator, regularly: the reports of all its replicas.
+        Push(reports: Vec<ReplicaReport>) as PushReports -> () => { () = Done },
+        /// From a primary to a voter: asks it to confirm that it has promised no newer term.
+        Confirm { voter: ReplicaId, epoch: Epoch } as ConfirmTerm -> bool => Confirmed,
+        /// From any node to the coordinator: an operator suspects this node.
+        Doubt(node: NodeId) as DoubtNode -> () => { () = Done },
+        /// Asks for the state of the node's disks. Since 0.2.
+        Disks as GetDisks -> Vec<DiskReport> => Disks,
+        /// Asks for the settings that the node's replicas run with. Since 0.3.
+        Capacities as GetCapacities -> Vec<CapacityReport> => Capacities,
+        /// From the coordinator: one step of a change of settings. Since 0.3.
+        ApplyCapacity(order: CapacityOrder) as ApplyCapacityOrder -> Result<(), String> => CapacityApplied,
+        /// Between two pushes: the reports that are news. Since 0.6.
+        PushNews(reports: Vec<ReplicaReport>) as PushChangedReports -> () => { () = Done },
+        /// From a primary to a replica, which first replays the WAL before `after`. Since 0.9.
+        Scrub { replica: ReplicaId, after: Lsn, request: ScrubRequest }
+            as ScrubCall -> Result<ScrubReply, String> => Scrubbed,
+        /// From a standby to its primary. Since 0.9.
+        Anchor { primary: ReplicaId, standby: ReplicaId, request: AnchorRequest }
+            as AnchorCall -> Result<AnchorReply, String> => Anchor,
+    }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum AnchorRequest {
-    /// `settled`: the standby has an anchor, which needs no catalog rows of the time before.
-    Follow {
-        settled: Option<Lsn>,
-        keep_bytes: u64,
-    },
-    /// The primary's anchor then rests.
-    List {
-        replayed: Lsn,
-    },
-    Read {
-        file: AnchorFile,
-        offset: u64,
-    },
-    /// Whether the standby may restart now.
-    Turn {
-        is_overdue: bool,
-    },
+impl PeerProtocol for AgentRequest {
+    const SERVICE: Service = Service::Agent;
+
+    fn encode_message(self) -> Bytes {
+        encode_detailed(self)
+    }
+
+    fn decode_message(body: Bytes) -> Result<Self, RpcError> {
+        decode_detailed(&body)
+    }
+
+    fn encode_response(response: AgentResponse) -> Bytes {
+        encode_detailed(response)
+    }
+
+    fn decode_response(body: Bytes) -> Result<AgentResponse, RpcError> {
+        match decode(&body)? {
+            AgentResponse::Reports(_) | AgentResponse::Capacities(_) => decode_detailed(&body),
+            without_reports => Ok(without_reports),
+        }
+    }
+}
+
+quorate_transport::requests! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub enum AnchorRequest -> AnchorReply, handled as IncomingAnchor {
+        /// `settled`: the standby has an anchor, which needs no catalog rows of the time before.
+        Follow { settled: Option<Lsn>, keep_bytes: u64 } as FollowAnchor -> Option<Lsn> => Floor,
+        /// The primary's anchor then rests.
+        List { replayed: Lsn } as ListAnchorFiles -> AnchorListing => Listing,
+        Read { file: AnchorFile, offset: u64 } as ReadAnchorFile -> Bytes => Piece,
+        /// Whether the standby may restart now.
+        Turn { is_overdue: bool } as RequestRestartTurn -> bool => Turn,
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,15 +89,19 @@ pub enum AnchorReply {
     /// How far the standby's anchor may advance. `None` if the primary has none.
     Floor(Option<Lsn>),
     Listing(AnchorListing),
-    Piece(bytes::Bytes),
+    Piece(Bytes),
     Turn(bool),
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum ScrubRequest {
-    List,
-    Read(Vec<(RelationFile, Range<u32>)>),
-    Checkpoint,
+quorate_transport::requests! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub enum ScrubRequest -> ScrubReply, handled as IncomingScrub {
+        List as ListRelationFiles -> Vec<(RelationFile, u32)> => Files,
+        Read(pieces: Vec<(RelationFile, Range<u32>)>) as ReadRelationPages -> (Lsn, Vec<PagesRead>) => {
+            (redo, pieces) = Pages { redo, pieces },
+        },
+        Checkpoint as CheckpointReplica -> () => { () = Done },
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -149,7 +173,7 @@ impl WithReports for AgentResponse {
     }
 }
 
-pub fn encode_detailed(mut message: impl WithReports) -> bytes::Bytes {
+pub fn encode_detailed(mut message: impl WithReports) -> Bytes {
     let details: Vec<_> = message.reports().into_iter().map(|r| std::mem::take(&mut r.details)).collect();
     if details.is_empty() { encode(&message) } else { encode(&(message, Extensible(details))) }
 }
@@ -160,21 +184,6 @@ pub fn decode_detailed<T: WithReports>(bytes: &[u8]) -> Result<T, RpcError> {
     };
     message.reports().into_iter().zip(details.0).for_each(|(report, details)| report.details = details);
     Ok(message)
-}
-
-/// Sends `request` to all `nodes` at once, and returns the responses that arrive in time.
-async fn broadcast(
-    peers: &dyn PeerNetwork,
-    nodes: Vec<NodeId>,
-    request: AgentRequest,
-    deadline: Duration,
-) -> impl Iterator<Item = (NodeId, AgentResponse)> {
-    let body = &encode(&request);
-    let calls = nodes.into_iter().map(|node| async move {
-        let answer = peers.call(node, Service::Agent, body.clone(), deadline).await.ok()?;
-        Some((node, decode_detailed(&answer).ok()?))
-    });
-    futures::future::join_all(calls).await.into_iter().flatten()
 }
 
 /// The replica reports of each node that answers in time, including this one.
@@ -190,13 +199,8 @@ pub(crate) async fn ask_reports_of(
     nodes: Vec<NodeId>,
     deadline: Duration,
 ) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
-    let responses = broadcast(peers, nodes, AgentRequest::Reports, deadline).await;
-    responses
-        .filter_map(|(node, response)| match response {
-            AgentResponse::Reports(reports) => Some((node, reports)),
-            _ => None,
-        })
-        .collect()
+    let replies = peers.ask_all(nodes, GetReplicaReports, deadline).await;
+    replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect()
 }
 
 /// Drops the reports about other nodes' replicas: a node speaks for its own only.
@@ -214,13 +218,8 @@ pub async fn collect_reports(peers: &dyn PeerNetwork, deadline: Duration) -> Vec
 
 /// The disks of each node that answers in time.
 pub async fn ask_disks(peers: &dyn PeerNetwork, deadline: Duration) -> BTreeMap<NodeId, Vec<DiskReport>> {
-    let responses = broadcast(peers, peers.nodes(), AgentRequest::Disks, deadline).await;
-    responses
-        .filter_map(|(node, response)| match response {
-            AgentResponse::Disks(disks) => Some((node, disks)),
-            _ => None,
-        })
-        .collect()
+    let replies = peers.ask_all(peers.nodes(), GetDisks, deadline).await;
+    replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect()
 }
 
 /// The settings of the replicas on each node that answers in time.
@@ -229,14 +228,9 @@ pub async fn ask_capacities(
     map: &PartitionMap,
     deadline: Duration,
 ) -> CapacityReports {
-    let nodes = map.nodes.keys().copied().collect();
-    let mut all = CapacityReports::new();
-    for (_, response) in broadcast(peers, nodes, AgentRequest::Capacities, deadline).await {
-        if let AgentResponse::Capacities(reports) = response {
-            all.extend(reports.into_iter().map(|copy| (copy.report.replica, copy)));
-        }
-    }
-    all
+    let replies = peers.ask_all(map.nodes.keys().copied(), GetCapacities, deadline).await;
+    let reports = replies.into_iter().flat_map(|(_, reply)| reply.unwrap_or_default());
+    reports.map(|copy| (copy.report.replica, copy)).collect()
 }
 
 #[cfg(test)]

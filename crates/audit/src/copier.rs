@@ -1,10 +1,10 @@
 //! Sends the keepers what they lack. Other nodes' segments are passed on too, so the trail outlasts all its first nodes.
 
 use crate::policy::{AuditExtent, AuditIndex, AuditSegment};
-use crate::service::{AuditRequest, ask};
+use crate::service::{ExtendSegment, OfferSegments};
 use crate::state::{AuditState, RETRY_PAUSE, UPKEEP_PERIOD};
 use quorate_model::NodeId;
-use quorate_transport::CallError;
+use quorate_transport::TypedCalls;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,9 +76,8 @@ async fn copy_all(state: &Arc<AuditState>, keeper: NodeId, settled: &mut AuditIn
     let mut due = Vec::from_iter(index.clone());
     due.retain(|(segment, extent)| settled.get(segment) != Some(extent));
     for chunk in due.rchunks(MAX_OFFERED) {
-        let offer = AuditRequest::Offer(chunk.iter().copied().collect());
-        let wanted: Result<Vec<(AuditSegment, u64)>, CallError> =
-            ask(state, keeper, offer, CALL_DEADLINE).await;
+        let offer = OfferSegments(chunk.iter().copied().collect());
+        let wanted = state.parts.peers.ask(keeper, offer, CALL_DEADLINE).await;
         for (segment, offset) in wanted.map_err(io::Error::other)?.into_iter().rev() {
             let extent = index.get(&segment).copied().unwrap_or_default();
             copy_segment(state, keeper, segment, offset, extent).await?;
@@ -98,8 +97,8 @@ async fn copy_segment(
     while offset < extent.bytes {
         let length = MAX_CHUNK_BYTES.min(extent.bytes - offset);
         let bytes = state.with_store(move |store| store.read(segment, offset, length)).await?;
-        let request = AuditRequest::Extend { segment, offset, bytes: bytes.into(), last_ms: extent.last_ms };
-        let held: u64 = ask(state, keeper, request, CALL_DEADLINE).await.map_err(io::Error::other)?;
+        let request = ExtendSegment { segment, offset, bytes: bytes.into(), last_ms: extent.last_ms };
+        let held = state.parts.peers.ask(keeper, request, CALL_DEADLINE).await.map_err(io::Error::other)?;
         if held <= offset {
             return Err(io::Error::other("the keeper has lost the beginning of a segment"));
         }

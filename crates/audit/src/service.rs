@@ -7,8 +7,7 @@ use crate::store;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::NodeId;
-use quorate_transport::{CallError, Handler, RpcError, Service, decode, encode};
-use serde::de::DeserializeOwned;
+use quorate_transport::{BareReply, PeerProtocol, Protocol, Replied, RequestHandler, RpcError, Service};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
@@ -17,51 +16,46 @@ use std::time::Duration;
 /// How long a search waits for the node's queued records.
 const WRITE_WAIT: Duration = Duration::from_secs(3);
 
-#[derive(Serialize, Deserialize)]
-pub enum AuditRequest {
-    /// The answer lists the segments of which the keeper wants more, with the lengths that it has.
-    Offer(AuditIndex),
-    /// The answer is the segment's length.
-    Extend {
-        segment: AuditSegment,
-        offset: u64,
-        bytes: Bytes,
-        last_ms: u64,
-    },
-    Search(AuditQuery),
-    Fault,
+quorate_transport::requests! {
+    #[derive(Serialize, Deserialize)]
+    pub enum AuditRequest -> BareReply, handled as IncomingAudit {
+        /// The answer lists the segments of which the keeper wants more, with the lengths that it has.
+        Offer(offered: AuditIndex) as OfferSegments -> Vec<(AuditSegment, u64)>,
+        /// The answer is the segment's length.
+        Extend { segment: AuditSegment, offset: u64, bytes: Bytes, last_ms: u64 } as ExtendSegment -> u64,
+        Search(query: AuditQuery) as SearchTrail -> AuditPage,
+        Fault as GetTrailFault -> Option<String>,
+    }
 }
 
-pub async fn ask<T: DeserializeOwned>(
-    state: &AuditState,
-    node: NodeId,
-    request: AuditRequest,
-    deadline: Duration,
-) -> Result<T, CallError> {
-    let answer = state.parts.peers.call(node, Service::Audit, encode(&request), deadline).await?;
-    decode(&answer).map_err(CallError::Refused)
+impl PeerProtocol for AuditRequest {
+    const SERVICE: Service = Service::Audit;
 }
 
 pub struct AuditService(pub Arc<AuditState>);
 
 #[async_trait::async_trait]
-impl Handler for AuditService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+impl RequestHandler for AuditService {
+    type Protocol = AuditRequest;
+
+    async fn handle(&self, _: NodeId, request: AuditRequest) -> Result<Replied<AuditRequest>, RpcError> {
         let state = &self.0;
-        let answer = match decode(&body)? {
-            AuditRequest::Offer(offered) => wanted(state, offered).await.map(|wanted| encode(&wanted)),
-            AuditRequest::Extend { segment, offset, bytes, last_ms } => {
+        let answer = match request.into_incoming() {
+            IncomingAudit::Offer { offered, reply } => {
+                wanted(state, offered).await.map(|wanted| reply.with(wanted))
+            }
+            IncomingAudit::Extend { segment, offset, bytes, last_ms, reply } => {
                 let limits = state.limits();
                 let extending = state.with_store(move |store| {
                     let length = store.extend(segment, offset, &bytes, last_ms)?;
-                    store.prune(limits, unix_ms()).map(|()| encode(&length))
+                    store.prune(limits, unix_ms()).map(|()| reply.with(length))
                 });
                 let extended = extending.await;
                 state.note_write(extended.as_ref().err());
                 extended
             }
-            AuditRequest::Search(query) => search(state, query).await.map(|page| encode(&page)),
-            AuditRequest::Fault => Ok(encode(&state.fault())),
+            IncomingAudit::Search { query, reply } => search(state, query).await.map(|page| reply.with(page)),
+            IncomingAudit::Fault { reply } => Ok(reply.with(state.fault())),
         };
         answer.map_err(|error| RpcError::new(error.to_string()))
     }

@@ -3,13 +3,13 @@
 use crate::copier;
 use crate::event::AuditEvent;
 use crate::page::{AuditPage, AuditQuery};
-use crate::service::{AuditRequest, AuditService, ask};
+use crate::service::{AuditService, GetTrailFault, SearchTrail};
 use crate::state::{AuditParts, AuditProgress, AuditState};
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
 use quorate_clock::unix_ms;
 use quorate_model::NodeId;
-use quorate_transport::{CallError, Service};
+use quorate_transport::{CallError, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl AuditTrail {
 
     pub fn start(parts: AuditParts, stop: &CancellationToken) -> AuditTrail {
         let state = Arc::new(AuditState::new(parts));
-        state.parts.peers.register(Service::Audit, Arc::new(AuditService(state.clone())));
+        state.parts.peers.serve_requests(AuditService(state.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(state.clone().write()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(copier::run(state.clone())));
         AuditTrail(state)
@@ -78,8 +78,8 @@ impl AuditTrail {
             let query = &query;
             // The probe spares a silent node the long deadline of a search.
             let search = |node: NodeId| async move {
-                let found: Result<AuditPage, CallError> = match self.fault_of(node, PROBE_DEADLINE).await {
-                    Ok(_) => ask(&self.0, node, AuditRequest::Search(query.clone()), SEARCH_DEADLINE).await,
+                let found = match self.fault_of(node, PROBE_DEADLINE).await {
+                    Ok(_) => self.0.parts.peers.ask(node, SearchTrail(query.clone()), SEARCH_DEADLINE).await,
                     Err(error) => Err(error),
                 };
                 (node, found)
@@ -112,7 +112,7 @@ impl AuditTrail {
     }
 
     async fn fault_of(&self, node: NodeId, deadline: Duration) -> Result<Option<String>, CallError> {
-        ask(&self.0, node, AuditRequest::Fault, deadline).await
+        self.0.parts.peers.ask(node, GetTrailFault, deadline).await
     }
 
     fn nodes(&self) -> BTreeSet<NodeId> {

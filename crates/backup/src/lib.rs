@@ -39,7 +39,7 @@ pub use sources::{ArchiveSource, FoundRestore, SourceBranch, SourceError};
 pub use summary::{RestoreWindow, windows};
 
 use context::BackupNode;
-use quorate_transport::Service;
+use quorate_transport::TypedCalls;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 pub fn start(parts: BackupParts, stop: &CancellationToken) -> std::io::Result<Backups> {
     let node = Arc::new(BackupNode::new(parts, stop.clone())?);
     metrics::register();
-    node.parts.peers.register(Service::Backups, Arc::new(service::BackupService(node.clone())));
+    node.parts.peers.serve_requests(service::BackupService(node.clone()));
     node.parts.agent.restore_by(Arc::new(restoring::NodeRestorer(node.clone())));
     node.urgent.spawn(stop.clone().run_until_cancelled_owned(reconciler::supervise(node.clone())));
     node.patient.spawn(stop.clone().run_until_cancelled_owned(cleanup::run(node.clone())));

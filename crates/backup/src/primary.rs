@@ -2,7 +2,7 @@
 
 use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
 use crate::context::{BackupNode, KeptReplica};
-use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, FLUSH_LIMIT, QUICK};
+use crate::requests::{AssignmentAnswer, AssignmentQuestion, FLUSH_LIMIT, QUICK, WakeShipper};
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveNote;
 use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap};
@@ -108,7 +108,7 @@ pub async fn flush(node: &Arc<BackupNode>, id: DatabaseId) -> Result<u64, String
                 database.copies().filter_map(|replica| Some((replica, database.node_of(replica)?)))
             {
                 let node = node.clone();
-                tokio::spawn(async move { node.ask::<()>(to, &BackupRequest::Wake(replica), QUICK).await });
+                tokio::spawn(async move { node.ask(to, WakeShipper(replica), QUICK).await });
             }
         }
     }

@@ -6,8 +6,7 @@ use futures::future::BoxFuture;
 use quorate_archive::error::ArchiveError;
 use quorate_model::sleep::WakeCause;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
-use quorate_transport::{Service, decode, encode};
-use serde::de::DeserializeOwned;
+use quorate_transport::{BareReply, PeerProtocol, Request, Service, TypedCalls};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,25 +20,31 @@ pub const PROBE_LIMIT: Duration = Duration::from_secs(15);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(130);
 const WAKE_POLL: Duration = Duration::from_millis(100);
 
-/// Each is answered by a `Result` with the named type, or a text.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum BackupRequest {
-    /// From a standby to its primary: [`AssignmentAnswer`].
-    Assignment(AssignmentQuestion),
-    /// After a round, with the time that it has proved. Nothing.
-    Report { branch: BranchKey, outcome: Result<ArchiveMark, String>, proved_ms: Option<u64> },
-    /// To a standby: ask now. Nothing.
-    Wake(ReplicaId),
-    /// To a primary: waits until all that has been acknowledged can be restored. The time of that, in ms.
-    Flush(DatabaseId),
-    /// To a primary. Nothing.
-    Checkpoint(DatabaseId),
-    /// To a primary: the end of the new restore point.
-    Point(DatabaseId, String),
-    /// The [`ArchiveStatus`] of each primary there.
-    Statuses,
-    /// Whether the node finds this object in the store, and can write there. Nothing.
-    Probe { address: String, probe: Uuid },
+quorate_transport::requests! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub enum BackupRequest -> BareReply, handled as IncomingBackup {
+        /// From a standby to its primary.
+        Assignment(question: AssignmentQuestion) as GetAssignment -> Result<AssignmentAnswer, String>,
+        /// After a round, with the time that it has proved.
+        Report { branch: BranchKey, outcome: Result<ArchiveMark, String>, proved_ms: Option<u64> }
+            as ReportRound -> Result<(), String>,
+        /// To a standby: ask now.
+        Wake(replica: ReplicaId) as WakeShipper -> Result<(), String>,
+        /// To a primary: waits until all that has been acknowledged can be restored. The time of that, in ms.
+        Flush(database: DatabaseId) as FlushArchive -> Result<u64, String>,
+        /// To a primary.
+        Checkpoint(database: DatabaseId) as CheckpointPrimary -> Result<(), String>,
+        /// To a primary: the end of the new restore point.
+        Point(database: DatabaseId, name: String) as MarkRestorePoint -> Result<Lsn, String>,
+        /// The [`ArchiveStatus`] of each primary there.
+        Statuses as GetArchiveStatuses -> Result<Vec<(DatabaseId, ArchiveStatus)>, String>,
+        /// Whether the node finds this object in the store, and can write there.
+        Probe { address: String, probe: Uuid } as ProbeStore -> Result<(), String>,
+    }
+}
+
+impl PeerProtocol for BackupRequest {
+    const SERVICE: Service = Service::Backups;
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -66,16 +71,14 @@ pub struct AssignmentAnswer {
 }
 
 impl BackupNode {
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn ask<T: Send + 'static>(
         &self,
         node: NodeId,
-        request: &BackupRequest,
+        request: impl Request<Protocol = BackupRequest, Reply = Result<T, String>>,
         limit: Duration,
     ) -> Result<T, String> {
-        let unreachable = |error: String| format!("{} does not answer: {error}", self.map().name_of(node));
-        let answer = self.parts.peers.call(node, Service::Backups, encode(request), limit).await;
-        decode(&answer.map_err(|error| unreachable(error.to_string()))?)
-            .map_err(|error| unreachable(error.0))?
+        let answer = self.parts.peers.ask(node, request, limit).await;
+        answer.map_err(|error| format!("{} does not answer: {error}", self.map().name_of(node)))?
     }
 
     /// Wakes a database that sleeps.
@@ -91,21 +94,19 @@ impl BackupNode {
         }
     }
 
-    pub async fn ask_primary<T: DeserializeOwned>(
+    pub async fn ask_primary<T: Send + 'static>(
         &self,
         database: DatabaseId,
-        request: &BackupRequest,
+        request: impl Request<Protocol = BackupRequest, Reply = Result<T, String>>,
         limit: Duration,
     ) -> Result<T, String> {
-        if !matches!(request, BackupRequest::Assignment(_) | BackupRequest::Report { .. }) {
-            self.until_awake(database).await;
-        }
         let node = self.map().databases.get(&database).and_then(|database| database.primary_node());
         self.ask(node.ok_or("the database has no primary now")?, request, limit).await
     }
 
     pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
-        self.ask_primary(database, &BackupRequest::Flush(database), FLUSH_LIMIT + QUICK).await
+        self.until_awake(database).await;
+        self.ask_primary(database, FlushArchive(database), FLUSH_LIMIT + QUICK).await
     }
 
     /// Leaves a probe, and removes it after `meanwhile`. Its second result tells whether that was allowed.
@@ -157,13 +158,13 @@ impl Backups {
     }
 
     pub async fn checkpoint(&self, database: DatabaseId) -> Result<(), String> {
-        self.0.ask_primary(database, &BackupRequest::Checkpoint(database), CHECKPOINT_LIMIT).await
+        self.0.until_awake(database).await;
+        self.0.ask_primary(database, CheckpointPrimary(database), CHECKPOINT_LIMIT).await
     }
 
     pub async fn create_point(&self, database: DatabaseId, name: &str) -> Result<Lsn, String> {
-        self.0
-            .ask_primary(database, &BackupRequest::Point(database, name.to_owned()), FLUSH_LIMIT + QUICK)
-            .await
+        self.0.until_awake(database).await;
+        self.0.ask_primary(database, MarkRestorePoint(database, name.to_owned()), FLUSH_LIMIT + QUICK).await
     }
 
     /// From those of `nodes` that answer.
@@ -171,8 +172,8 @@ impl Backups {
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> BTreeMap<DatabaseId, ArchiveStatus> {
-        let ask = |node| self.0.ask::<Vec<_>>(node, &BackupRequest::Statuses, Duration::from_secs(1));
-        futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().flatten().collect()
+        let answers = self.0.parts.peers.ask_all(nodes, GetArchiveStatuses, Duration::from_secs(1)).await;
+        answers.into_iter().filter_map(|(_, answer)| answer.ok()?.ok()).flatten().collect()
     }
 
     /// What keeps each of `nodes` from using the store as this one does, and whether objects can be deleted.
@@ -186,8 +187,8 @@ impl Backups {
             let node = self.0.clone();
             let owned = address.to_owned();
             let ask_all = async move |probe| {
-                let request = &BackupRequest::Probe { address: owned, probe };
-                let asked = nodes.iter().map(|to| node.ask::<()>(*to, request, 2 * (PROBE_LIMIT + QUICK)));
+                let request = ProbeStore { address: owned, probe };
+                let asked = nodes.iter().map(|to| node.ask(*to, request.clone(), 2 * (PROBE_LIMIT + QUICK)));
                 let answers = futures::future::join_all(asked).await;
                 nodes
                     .into_iter()

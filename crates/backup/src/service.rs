@@ -2,11 +2,10 @@
 
 use crate::context::BackupNode;
 use crate::primary;
-use crate::requests::BackupRequest;
-use bytes::Bytes;
+use crate::requests::{BackupRequest, IncomingBackup};
 use quorate_model::{DatabaseId, NodeId};
 use quorate_reconfig_agent::instance::Instance;
-use quorate_transport::{Handler, RpcError, decode, encode};
+use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
 
 pub struct BackupService(pub Arc<BackupNode>);
@@ -18,31 +17,36 @@ impl BackupService {
 }
 
 #[async_trait::async_trait]
-impl Handler for BackupService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        let (node, done) = (&self.0, Ok::<(), String>(()));
-        Ok(match decode(&body)? {
-            BackupRequest::Assignment(question) => encode(&primary::answer(node, question).await),
-            BackupRequest::Report { branch, outcome, proved_ms } => {
+impl RequestHandler for BackupService {
+    type Protocol = BackupRequest;
+
+    async fn handle(&self, _: NodeId, request: BackupRequest) -> Result<Replied<BackupRequest>, RpcError> {
+        let node = &self.0;
+        Ok(match request.into_incoming() {
+            IncomingBackup::Assignment { question, reply } => {
+                reply.with(primary::answer(node, question).await)
+            }
+            IncomingBackup::Report { branch, outcome, proved_ms, reply } => {
                 primary::take_report(node, branch, outcome, proved_ms);
-                encode(&done)
+                reply.with(Ok(()))
             }
-            BackupRequest::Wake(replica) => {
+            IncomingBackup::Wake { replica, reply } => {
                 node.replicas.lock().get(&replica).inspect(|kept| kept.wake.notify_one());
-                encode(&done)
+                reply.with(Ok(()))
             }
-            BackupRequest::Flush(database) => encode(&primary::flush(node, database).await),
-            BackupRequest::Checkpoint(database) => {
-                encode(&async { self.primary(database)?.checkpoint().await.map_err(|e| e.to_string()) }.await)
-            }
-            BackupRequest::Point(database, name) => encode(
-                &async {
+            IncomingBackup::Flush { database, reply } => reply.with(primary::flush(node, database).await),
+            IncomingBackup::Checkpoint { database, reply } => reply
+                .with(async { self.primary(database)?.checkpoint().await.map_err(|e| e.to_string()) }.await),
+            IncomingBackup::Point { database, name, reply } => reply.with(
+                async {
                     self.primary(database)?.create_restore_point(&name).await.map_err(|e| e.to_string())
                 }
                 .await,
             ),
-            BackupRequest::Statuses => encode(&done.map(|()| primary::statuses(node))),
-            BackupRequest::Probe { address, probe } => encode(&node.answer_probe(&address, probe).await),
+            IncomingBackup::Statuses { reply } => reply.with(Ok(primary::statuses(node))),
+            IncomingBackup::Probe { address, probe, reply } => {
+                reply.with(node.answer_probe(&address, probe).await)
+            }
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
 use crate::jobs::{Jobs, SurveyReason};
 use crate::opening::ArchiveLabel;
 use crate::primary::is_settled;
-use crate::requests::{AssignmentAnswer, AssignmentQuestion, BackupRequest, QUICK};
+use crate::requests::{AssignmentAnswer, AssignmentQuestion, GetAssignment, QUICK, ReportRound};
 use crate::restore_plan::shown;
 use crate::{metrics, summary};
 use chrono::TimeDelta;
@@ -320,8 +320,7 @@ impl BranchState {
         let (mark, has_sample) = (kept.roster.lock().follow(branch).mark, self.sample.is_some());
         let (question, began) =
             (AssignmentQuestion { branch, term, replica, mark, doing, has_sample }, Instant::now());
-        let answer: AssignmentAnswer =
-            node.ask_primary(database.id, &BackupRequest::Assignment(question), QUICK).await?;
+        let answer = node.ask_primary(database.id, GetAssignment(question), QUICK).await?;
         answer.mark.into_iter().for_each(|mark| kept.roster.lock().follow(branch).learn(mark, unix_ms()));
         (self.asked, self.has_duty, self.sample) =
             (Some(began), answer.has_duty, self.sample.or(answer.sample));
@@ -357,9 +356,9 @@ impl BranchState {
             .as_ref()
             .map(|(mark, _)| *mark)
             .map_err(|error| shortened(&format!("on {}, {error}", here())));
-        let report = BackupRequest::Report { branch: self.key, outcome, proved_ms };
+        let report = ReportRound { branch: self.key, outcome, proved_ms };
         // The next question carries the mark too.
-        let _ = node.ask_primary::<()>(record.id.database, &report, QUICK).await;
+        let _ = node.ask_primary(record.id.database, report, QUICK).await;
         result.ok().map(|(_, is_caught_up)| is_caught_up)
     }
 

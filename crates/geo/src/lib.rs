@@ -36,7 +36,7 @@ pub use service::Geo;
 pub use status::{GeoRow, GeoState};
 
 use context::GeoNode;
-use quorate_transport::{Service, StreamKind};
+use quorate_transport::{StreamKind, TypedCalls};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +51,7 @@ impl Geo {
     pub fn start(&self, parts: GeoParts, stop: &CancellationToken) {
         let node = self.0.node.get_or_init(|| Arc::new(GeoNode::new(self.0.link.clone(), parts))).clone();
         let GeoParts { peers, agent, sessions, .. } = &node.parts;
-        peers.register(Service::Regions, Arc::new(progress::ProgressService(node.clone())));
+        peers.serve_requests(progress::ProgressService(node.clone()));
         peers.register_stream(StreamKind::Region, self.0.clone());
         peers.register_stream(StreamKind::Follow, Arc::new(receiver::FollowHandler(node.clone())));
         agent.seed_by(Arc::new(remote_archive::ArchiveSeeder(node.clone())));

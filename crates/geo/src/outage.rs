@@ -4,7 +4,7 @@
 //! node has. If none has, it closes them in the map, until the other region answers.
 
 use crate::context::GeoNode;
-use crate::progress::{ProgressRequest, ask};
+use crate::progress::ask_is_confirmed;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_clock::{boot_now, unix_ms};
@@ -40,9 +40,7 @@ async fn confirm(node: &GeoNode) -> bool {
     if node.is_confirmed() || map.geo_servers().all(|(_, geo)| geo.follows() || geo.is_ending) {
         return true;
     }
-    let mut answers = FuturesUnordered::from_iter(
-        map.nodes.keys().map(|to| ask::<bool>(node, *to, &ProgressRequest::IsConfirmed)),
-    );
+    let mut answers = FuturesUnordered::from_iter(map.nodes.keys().map(|to| ask_is_confirmed(node, *to)));
     while let Some(answer) = answers.next().await {
         if answer == Some(true) {
             // That node may have closed them just now.

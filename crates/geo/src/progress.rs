@@ -2,13 +2,13 @@
 
 use crate::context::{GeoNode, monotonic_ms};
 use crate::wire::{GeoLag, HeldWal};
-use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::{
     Database, DatabaseId, Extensible, Lsn, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, ServerId,
 };
-use quorate_transport::{Handler, RpcError, Service, decode, encode};
-use serde::de::DeserializeOwned;
+use quorate_transport::{
+    BareReply, PeerProtocol, Protocol, Replied, RequestHandler, RpcError, Service, TypedCalls,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +18,18 @@ const DEADLINE: Duration = Duration::from_millis(1_500);
 /// A replica whose time is older is asked for its last commit.
 const SAMPLED_MS: u64 = 3_000;
 
-#[derive(Serialize, Deserialize)]
-pub enum ProgressRequest {
-    /// A `bool`: see [`GeoNode::is_confirmed`].
-    IsConfirmed,
-    /// A [`NodeProgress`], of one server or of all.
-    Progress(Option<ServerId>),
+quorate_transport::requests! {
+    #[derive(Serialize, Deserialize)]
+    pub enum ProgressRequest -> BareReply, handled as IncomingProgress {
+        /// See [`GeoNode::is_confirmed`].
+        IsConfirmed as IsRegionConfirmed -> bool,
+        /// Asks for the progress of one server or of all.
+        Progress(server: Option<ServerId>) as GetNodeProgress -> Extensible<NodeProgress>,
+    }
+}
+
+impl PeerProtocol for ProgressRequest {
+    const SERVICE: Service = Service::Regions;
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -68,21 +74,27 @@ pub struct GeoGauges {
 pub struct ProgressService(pub Arc<GeoNode>);
 
 #[async_trait::async_trait]
-impl Handler for ProgressService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        Ok(match decode(&body)? {
-            ProgressRequest::IsConfirmed => encode(&self.0.is_confirmed()),
-            ProgressRequest::Progress(server) => {
+impl RequestHandler for ProgressService {
+    type Protocol = ProgressRequest;
+
+    async fn handle(
+        &self,
+        _: NodeId,
+        request: ProgressRequest,
+    ) -> Result<Replied<ProgressRequest>, RpcError> {
+        Ok(match request.into_incoming() {
+            IncomingProgress::IsConfirmed { reply } => reply.with(self.0.is_confirmed()),
+            IncomingProgress::Progress { server, reply } => {
                 let map = self.0.map();
                 ask_for_times(&self.0, &map, server).await;
-                encode(&Extensible(here(&self.0, &map, server)))
+                reply.with(Extensible(here(&self.0, &map, server)))
             }
         })
     }
 }
 
-pub async fn ask<T: DeserializeOwned>(node: &GeoNode, to: NodeId, request: &ProgressRequest) -> Option<T> {
-    decode(&node.parts.peers.call(to, Service::Regions, encode(request), DEADLINE).await.ok()?).ok()
+pub async fn ask_is_confirmed(node: &GeoNode, to: NodeId) -> Option<bool> {
+    node.parts.peers.ask(to, IsRegionConfirmed, DEADLINE).await.ok()
 }
 
 fn meant<'m>(
@@ -101,14 +113,10 @@ pub async fn gather(node: &GeoNode, map: &PartitionMap, server: Option<ServerId>
     let replicas = meant(map, map.databases.values(), server)
         .into_iter()
         .flat_map(|database| database.replicas.values());
-    let (nodes, request) =
-        (BTreeSet::from_iter(replicas.map(|replica| replica.node)), ProgressRequest::Progress(server));
-    let answers = futures::future::join_all(
-        nodes.into_iter().map(|to| ask::<Extensible<NodeProgress>>(node, to, &request)),
-    )
-    .await;
+    let nodes = BTreeSet::from_iter(replicas.map(|replica| replica.node));
+    let answers = node.parts.peers.ask_all(nodes, GetNodeProgress(server), DEADLINE).await;
     let mut all = NodeProgress::default();
-    for Extensible(NodeProgress { primaries, copies }) in answers.into_iter().flatten() {
+    for Extensible(NodeProgress { primaries, copies }) in answers.into_iter().flat_map(|(_, answer)| answer) {
         all.primaries.extend(primaries);
         all.copies.extend(copies);
     }

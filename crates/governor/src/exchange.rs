@@ -5,11 +5,12 @@ use super::board::Board;
 use super::metering::UsageMeter;
 use super::records::Condition;
 use super::siblings::UseReport;
-use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, Extensible, NodeId, PartitionMap};
 use quorate_throttle::{Mode, Resource, Verdict};
-use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
+use quorate_transport::{
+    BareReply, PeerProtocol, Peers, Protocol, Replied, RequestHandler, RpcError, Service, TypedCalls,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +18,21 @@ use std::time::Duration;
 
 const SEND_DEADLINE: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Serialize, Deserialize)]
-enum ThrottleRequest {
-    /// All of the sender's verdicts on the receiver's primaries.
-    Verdicts(Vec<(DatabaseId, Verdict)>),
-    Report {
-        with_databases: bool,
-    },
-    /// Since 0.9, like the next.
-    Use(Extensible<UseReport>),
-    /// The answer tells whether the map has all the usage that the node has measured.
-    RecordUsage,
+quorate_transport::requests! {
+    #[derive(Debug, Serialize, Deserialize)]
+    enum ThrottleRequest -> BareReply, handled as IncomingThrottle {
+        /// All of the sender's verdicts on the receiver's primaries.
+        Verdicts(verdicts: Vec<(DatabaseId, Verdict)>) as PostVerdicts -> (),
+        Report { with_databases: bool } as GetThrottleReport -> ThrottleReport,
+        /// Since 0.9, like the next.
+        Use(report: Extensible<UseReport>) as PostUse -> (),
+        /// The answer tells whether the map has all the usage that the node has measured.
+        RecordUsage as RecordUsage -> bool,
+    }
+}
+
+impl PeerProtocol for ThrottleRequest {
+    const SERVICE: Service = Service::Throttle;
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,26 +58,33 @@ pub struct DatabaseThrottle {
 struct ThrottleService(Arc<Board>, Arc<UsageMeter>);
 
 pub(super) fn serve(peers: &Peers, board: &Arc<Board>, meter: &Arc<UsageMeter>) {
-    peers.register(Service::Throttle, Arc::new(ThrottleService(Arc::clone(board), Arc::clone(meter))));
+    peers.serve_requests(ThrottleService(Arc::clone(board), Arc::clone(meter)));
 }
 
 #[async_trait::async_trait]
-impl Handler for ThrottleService {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+impl RequestHandler for ThrottleService {
+    type Protocol = ThrottleRequest;
+
+    async fn handle(
+        &self,
+        from: NodeId,
+        request: ThrottleRequest,
+    ) -> Result<Replied<ThrottleRequest>, RpcError> {
         let board = &self.0;
-        let with_databases = match decode(&body)? {
-            ThrottleRequest::Report { with_databases } => with_databases,
-            ThrottleRequest::Verdicts(verdicts) => {
+        let (with_databases, reply) = match request.into_incoming() {
+            IncomingThrottle::Report { with_databases, reply } => (with_databases, reply),
+            IncomingThrottle::Verdicts { verdicts, reply } => {
                 board.post_remote(from, verdicts);
-                return Ok(Bytes::new());
+                return Ok(reply.with(()));
             }
-            ThrottleRequest::Use(Extensible(report)) => {
+            IncomingThrottle::Use { report: Extensible(report), reply } => {
                 board.post_siblings(from, report);
-                return Ok(Bytes::new());
+                return Ok(reply.with(()));
             }
-            ThrottleRequest::RecordUsage => return Ok(encode(&self.1.record().await)),
+            IncomingThrottle::RecordUsage { reply } => return Ok(reply.with(self.1.record().await)),
         };
-        let (shares, condition) = (board.shares(), board.condition());
+        let shares = board.shares();
+        let condition = board.condition();
         let mut report = ThrottleReport { shares, condition, ..ThrottleReport::default() };
         if with_databases {
             report.sessions = board.gates.sessions.counts().into_iter().collect();
@@ -91,7 +103,7 @@ impl Handler for ThrottleService {
                 report.databases.insert(view.tenant.database, throttle);
             }
         }
-        Ok(encode(&report))
+        Ok(reply.with(report))
     }
 }
 
@@ -102,27 +114,21 @@ pub async fn ask(
     with_databases: bool,
     deadline: Duration,
 ) -> BTreeMap<NodeId, ThrottleReport> {
-    let calls = map.nodes.keys().map(|node| async move {
-        let request = encode(&ThrottleRequest::Report { with_databases });
-        Some((*node, decode(&peers.call(*node, Service::Throttle, request, deadline).await.ok()?).ok()?))
-    });
-    futures::future::join_all(calls).await.into_iter().flatten().collect()
+    let replies =
+        peers.ask_all(map.nodes.keys().copied(), GetThrottleReport { with_databases }, deadline).await;
+    replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))).collect()
 }
 
 /// Has every node record its usage in the map. Returns those that have not.
 pub async fn record_usage(peers: &Peers, map: &PartitionMap, deadline: Duration) -> Vec<NodeId> {
-    let calls = map.nodes.keys().map(|node| async move {
-        let reply =
-            peers.call(*node, Service::Throttle, encode(&ThrottleRequest::RecordUsage), deadline).await;
-        (reply.ok().and_then(|reply| decode(&reply).ok()) != Some(true)).then_some(*node)
-    });
-    futures::future::join_all(calls).await.into_iter().flatten().collect()
+    let replies = peers.ask_all(map.nodes.keys().copied(), RecordUsage, deadline).await;
+    replies.into_iter().filter_map(|(node, reply)| (reply != Ok(true)).then_some(node)).collect()
 }
 
 /// Waits for no answer, because reports are repeated.
 pub(super) fn send_use(peers: &Arc<Peers>, node: NodeId, report: UseReport) {
-    let (peers, request) = (Arc::clone(peers), encode(&ThrottleRequest::Use(Extensible(report))));
-    tokio::spawn(async move { peers.call(node, Service::Throttle, request, SEND_DEADLINE).await });
+    let peers = Arc::clone(peers);
+    tokio::spawn(async move { peers.ask(node, PostUse(Extensible(report)), SEND_DEADLINE).await });
 }
 
 pub(super) struct VerdictSender {
@@ -152,8 +158,8 @@ impl VerdictSender {
         }
         for (node, verdicts) in all {
             self.told.extend((!verdicts.is_empty()).then_some(node));
-            let (peers, request) = (Arc::clone(&self.peers), encode(&ThrottleRequest::Verdicts(verdicts)));
-            tokio::spawn(async move { peers.call(node, Service::Throttle, request, SEND_DEADLINE).await });
+            let peers = Arc::clone(&self.peers);
+            tokio::spawn(async move { peers.ask(node, PostVerdicts(verdicts), SEND_DEADLINE).await });
         }
     }
 }

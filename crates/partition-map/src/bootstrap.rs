@@ -1,11 +1,11 @@
 //! Creates the Raft group at the first start of a cluster.
 
 use crate::types::Raft;
-use crate::wire::{MapRequest, MapResponse};
+use crate::wire::IsInitialised;
 use openraft::EmptyNode;
 use openraft::error::{InitializeError, RaftError};
 use quorate_model::NodeId;
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::{Duration, Instant, sleep};
@@ -61,14 +61,12 @@ async fn uninitialised_nodes(
     node: NodeId,
     nodes: &BTreeSet<NodeId>,
 ) -> Option<BTreeSet<NodeId>> {
-    let question = encode(&MapRequest::Status);
     let others: Vec<NodeId> = nodes.iter().copied().filter(|id| *id != node).collect();
-    let answers = others.iter().map(|id| peers.call(*id, Service::Map, question.clone(), STATUS_TIMEOUT));
     let mut fresh = BTreeSet::from([node]);
-    for (other, answer) in others.iter().zip(futures::future::join_all(answers).await) {
-        match answer.ok().and_then(|body| decode(&body).ok()) {
-            Some(MapResponse::Status { initialised: true }) => return None,
-            Some(MapResponse::Status { initialised: false }) => drop(fresh.insert(*other)),
+    for (other, answer) in peers.ask_all(others, IsInitialised, STATUS_TIMEOUT).await {
+        match answer {
+            Ok(Some(true)) => return None,
+            Ok(Some(false)) => drop(fresh.insert(other)),
             _ => {}
         }
     }

@@ -5,14 +5,16 @@ use crate::rollback::Acknowledgements;
 use crate::store::{MemoryDisk, PublishedMap, Store, StoreLocation};
 use crate::supervisor::{RaftHandles, RaftSupervisor};
 use crate::types::{LogId, MapProposal, ProposalId};
-use crate::wire::{MapRequest, MapResponse};
+use crate::wire::{
+    EndOfLog, GetApplied, GetLogEnd, GetReadIndex, IsInitialised, MapRequest, NotServed, Propose,
+};
 use crate::{MapConfig, MapError, StartError};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
-use quorate_transport::{CallError, PeerNetwork, Service, decode, encode};
+use quorate_transport::{CallError, EncodedRequest, PeerNetwork, Request, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -168,32 +170,23 @@ impl MapHandle {
 
     /// The nodes whose daemon answers within the deadline, whether it has read the map or not.
     pub async fn answering(&self, deadline: Duration) -> BTreeSet<NodeId> {
-        let ask = async |node| {
-            self.0
-                .peers
-                .call(node, Service::Map, encode(&MapRequest::Status), deadline)
-                .await
-                .ok()
-                .map(|_| node)
-        };
-        let answers = futures::future::join_all(self.0.peers.nodes().into_iter().map(ask)).await;
-        answers.into_iter().flatten().chain([self.0.node]).collect()
+        let answers = self.0.peers.ask_all(self.0.peers.nodes(), IsInitialised, deadline).await;
+        answers
+            .into_iter()
+            .filter_map(|(node, answer)| answer.is_ok().then_some(node))
+            .chain([self.0.node])
+            .collect()
     }
 
     /// Of the nodes that answer within the deadline, except those of releases before 0.9.
     pub async fn copies(&self, deadline: Duration) -> BTreeMap<NodeId, MapCopy> {
-        let ask = async |node| {
-            let answer =
-                self.0.peers.call(node, Service::Map, encode(&MapRequest::LogEnd), deadline).await.ok()?;
-            let MapResponse::LogEnd { last, is_outdated } = decode(&answer).ok()? else { return None };
+        let mut copies = BTreeMap::new();
+        for (node, answer) in self.0.peers.ask_all(self.0.peers.nodes(), GetLogEnd, deadline).await {
+            let Ok(EndOfLog { last, is_outdated }) = answer else { continue };
             let last = last.map(|id| (id.leader_id.term, id.index));
-            Some((node, MapCopy { can_vote: last.is_some() && !is_outdated, last }))
-        };
-        futures::future::join_all(self.0.peers.nodes().into_iter().map(ask))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+            copies.insert(node, MapCopy { can_vote: last.is_some() && !is_outdated, last });
+        }
+        copies
     }
 
     /// Makes this node the only voter, with its copy as it is, and refuses the `lost` nodes for good. Changes that only
@@ -223,13 +216,8 @@ impl MapHandle {
         witnesses.extend(self.0.peers.nodes().into_iter().take(FURTHER_WITNESSES));
         witnesses.retain(|witness| ![node, self.0.node].contains(witness));
         let ask = async |witness| {
-            let answer = self
-                .0
-                .peers
-                .call(witness, Service::Map, encode(&MapRequest::ReadIndex), WITNESS_TIMEOUT)
-                .await;
-            let answer = answer.ok().and_then(|body| decode(&body).ok());
-            if !matches!(answer, Some(MapResponse::NotLeader { leader }) if leader == Some(node.0)) {
+            let answer = self.0.peers.ask(witness, GetReadIndex, WITNESS_TIMEOUT).await;
+            if !matches!(answer, Ok(Err(NotServed::NotLeader(leader))) if leader == Some(node.0)) {
                 std::future::pending::<()>().await;
             }
         };
@@ -268,11 +256,7 @@ impl MapHandle {
         Box::pin(async move {
             let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
             let id = ProposalId { node: self.0.node, incarnation: self.0.incarnation, number };
-            let question = MapRequest::Propose(Box::new(MapProposal { id, command }));
-            match self.ask(question).await? {
-                MapResponse::Outcome(outcome) => Ok(outcome?),
-                _ => Err(MapError::NoLeader),
-            }
+            Ok(self.ask(Propose(Box::new(MapProposal { id, command }))).await??)
         })
     }
 
@@ -280,9 +264,7 @@ impl MapHandle {
     pub fn read_barrier(&self) -> BoxFuture<'_, Result<(), MapError>> {
         Box::pin(async move {
             let begun = Instant::now();
-            let MapResponse::Index(index) = self.ask(MapRequest::ReadIndex).await? else {
-                return Err(MapError::NoLeader);
-            };
+            let index = self.ask(GetReadIndex).await?;
             let left = ASK_TIMEOUT.saturating_sub(begun.elapsed());
             let mut applied = self.0.applied.clone();
             match timeout(left, applied.wait_for(|applied| at_least(*applied, index))).await {
@@ -312,10 +294,8 @@ impl MapHandle {
     /// Returns false if the node refuses the question.
     async fn until_applied(&self, node: NodeId, index: Option<LogId>) -> bool {
         loop {
-            let answer =
-                self.0.peers.call(node, Service::Map, encode(&MapRequest::Applied), REQUEST_TIMEOUT).await;
-            match answer.map(|body| decode(&body)) {
-                Ok(Ok(MapResponse::Index(applied))) if at_least(applied, index) => return true,
+            match self.0.peers.ask(node, GetApplied, REQUEST_TIMEOUT).await {
+                Ok(Ok(applied)) if at_least(applied, index) => return true,
                 Err(CallError::Refused(_)) => return false,
                 _ => sleep(ASK_PAUSE).await,
             }
@@ -329,10 +309,13 @@ impl MapHandle {
     }
 
     /// Retries until a leader responds or [`ASK_TIMEOUT`] has passed.
-    async fn ask(&self, question: MapRequest) -> Result<MapResponse, MapError> {
-        let body = encode(&question);
-        if body.len() > MAX_COMMAND_BYTES {
-            return Err(MapError::TooLarge(body.len()));
+    async fn ask<T: Send + 'static>(
+        &self,
+        question: impl Request<Protocol = MapRequest, Reply = Result<T, NotServed>>,
+    ) -> Result<T, MapError> {
+        let question = EncodedRequest::new(question);
+        if question.size_bytes() > MAX_COMMAND_BYTES {
+            return Err(MapError::TooLarge(question.size_bytes()));
         }
         let begun = Instant::now();
         let mut asked_leader = false;
@@ -350,17 +333,13 @@ impl MapHandle {
                 sleep(ASK_PAUSE).await;
                 continue;
             };
-            let answer =
-                self.0.peers.call(target, Service::Map, body.clone(), REQUEST_TIMEOUT.min(left)).await;
-            match answer.map(|body| decode(&body)) {
-                Ok(Ok(MapResponse::NotLeader { leader: Some(leader) })) if leader != target.0 => {
+            match self.0.peers.ask_encoded(target, &question, REQUEST_TIMEOUT.min(left)).await {
+                Ok(Err(NotServed::NotLeader(Some(leader)))) if leader != target.0 => {
                     hint = Some(NodeId(leader));
                 }
-                Ok(Ok(MapResponse::NotLeader { .. })) => {}
-                Ok(Ok(MapResponse::Uncertain)) | Err(_) => asked_leader = true,
+                Ok(Err(NotServed::NotLeader(_))) => {}
+                Ok(Err(NotServed::Uncertain)) | Err(_) => asked_leader = true,
                 Ok(Ok(answer)) => return Ok(answer),
-                // A node that does not offer the service (yet), or not in this version.
-                Ok(Err(_)) => {}
             }
             if hint.is_none() {
                 sleep(ASK_PAUSE).await;

@@ -5,11 +5,11 @@ use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
 use crate::types::{MapProposal, Metrics, ProposalId, Proposals, Raft};
 use crate::voters::{self, RaftMember, VoterChange};
-use crate::wire::MapRequest;
+use crate::wire::OrderRejoin;
 use openraft::{ChangeMembers, EmptyNode};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap};
-use quorate_transport::{PeerNetwork, Service, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -107,8 +107,7 @@ impl MembershipManager {
             if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
                 // This keeps the node from voting meanwhile. It is removed even if it does not understand the
                 // request.
-                let _ =
-                    self.peers.call(node, Service::Map, encode(&MapRequest::Rejoin), NOTIFY_TIMEOUT).await;
+                let _ = self.peers.ask(node, OrderRejoin, NOTIFY_TIMEOUT).await;
                 self.remove(node, &seen).await;
                 continue;
             }

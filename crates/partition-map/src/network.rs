@@ -3,16 +3,15 @@
 use crate::replies::LastReplies;
 use crate::rollback::{Acknowledgements, DurableMark};
 use crate::types::{LeaderId, Types};
-use crate::wire::{AppendReply, RaftRequest, SnapshotReply, VoteReply};
+use crate::wire::{AppendEntries, AppendReply, InstallSnapshot, RaftRequest, RequestVote, VoteReply};
 use openraft::EmptyNode;
 use openraft::error::{
-    Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Timeout, Unreachable,
+    Infallible, InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest};
 use quorate_model::NodeId;
-use quorate_transport::{CallError, PeerNetwork, Service, decode, encode};
-use serde::de::DeserializeOwned;
+use quorate_transport::{CallError, PeerNetwork, Request, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -60,21 +59,20 @@ impl RaftLink {
         Ok(())
     }
 
-    async fn ask<T, E>(
+    async fn ask<R, E>(
         &self,
-        request: &RaftRequest,
+        request: R,
         action: RPCTypes,
         deadline: Duration,
-    ) -> Result<T, RaftCallError<E>>
+    ) -> Result<R::Reply, RaftCallError<E>>
     where
-        T: DeserializeOwned,
+        R: Request<Protocol = RaftRequest>,
         E: std::error::Error,
     {
-        let answer = self.peers.call(NodeId(self.target), Service::Raft, encode(request), deadline).await;
-        match answer {
-            Ok(body) => {
+        match self.peers.ask(NodeId(self.target), request, deadline).await {
+            Ok(reply) => {
                 self.replies.record(self.target, Instant::now());
-                decode(&body).map_err(|fault| RPCError::Network(NetworkError::new(&fault)))
+                Ok(reply)
             }
             Err(CallError::Timeout(timeout)) => Err(RPCError::Timeout(Timeout {
                 action,
@@ -99,7 +97,7 @@ impl RaftNetwork<Types> for RaftLink {
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
         let before = self.acknowledged.of(node);
         let must_match = before.vote == vote && rpc.prev_log_id <= before.last;
-        let reply = self.ask(&RaftRequest::Append(rpc), RPCTypes::AppendEntries, option.hard_ttl()).await?;
+        let reply = self.ask(AppendEntries(rpc), RPCTypes::AppendEntries, option.hard_ttl()).await?;
         match reply {
             AppendReply::Success => self.acknowledged.record(node, DurableMark { vote, last }),
             AppendReply::Conflict if must_match => self.acknowledged.mark_rolled_back(node, vote),
@@ -115,8 +113,7 @@ impl RaftNetwork<Types> for RaftLink {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RaftCallError<InstallSnapshotError>> {
         let (vote, last, done) = (rpc.vote.leader_id, rpc.meta.last_log_id, rpc.done);
-        let request = RaftRequest::Snapshot(rpc);
-        let reply: SnapshotReply = self.ask(&request, RPCTypes::InstallSnapshot, option.hard_ttl()).await?;
+        let reply = self.ask(InstallSnapshot(rpc), RPCTypes::InstallSnapshot, option.hard_ttl()).await?;
         self.check_log(vote)?;
         if done && reply.as_ref().is_ok_and(|reply| reply.vote.leader_id == vote) {
             self.acknowledged.record(NodeId(self.target), DurableMark { vote, last });
@@ -125,7 +122,7 @@ impl RaftNetwork<Types> for RaftLink {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteReply, RaftCallError> {
-        self.ask(&RaftRequest::Vote(rpc), RPCTypes::Vote, crate::runtime::VOTE_DEADLINE).await
+        self.ask(RequestVote(rpc), RPCTypes::Vote, crate::runtime::VOTE_DEADLINE).await
     }
 
     fn backoff(&self) -> Backoff {

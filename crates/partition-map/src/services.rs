@@ -6,13 +6,12 @@ use crate::members::RemovalRequests;
 use crate::rejoin::responder;
 use crate::rollback::{Acknowledgements, KnownVoters};
 use crate::store::{LogStore, PublishedMap};
-use crate::types::{MapProposal, Raft};
-use crate::wire::{MapRequest, MapResponse, RaftRequest, SnapshotReply};
+use crate::types::{LogId, MapProposal, ProposalResult, Raft};
+use crate::wire::{IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest};
 use async_trait::async_trait;
-use bytes::Bytes;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use quorate_model::{CommandError, NodeId};
-use quorate_transport::{Handler, RpcError, decode, encode};
+use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,12 +24,13 @@ pub(crate) struct RaftService {
 }
 
 #[async_trait]
-impl Handler for RaftService {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+impl RequestHandler for RaftService {
+    type Protocol = RaftRequest;
+
+    async fn handle(&self, from: NodeId, request: RaftRequest) -> Result<Replied<RaftRequest>, RpcError> {
         if self.shown.is_removed(from) {
             return Err(RpcError::new("the node was removed from the cluster"));
         }
-        let request = decode(&body)?;
         let vote = match &request {
             RaftRequest::Append(rpc) => rpc.vote,
             RaftRequest::Vote(rpc) => rpc.vote,
@@ -39,25 +39,25 @@ impl Handler for RaftService {
         if vote.leader_id.voted_for() != Some(from.0) {
             return Err(RpcError::new("a node leads and campaigns only in its own name"));
         }
-        match request {
-            RaftRequest::Append(rpc) => {
+        match request.into_incoming() {
+            IncomingRaft::Append { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
-                let reply = self.raft.append_entries(rpc).await.map_err(|e| fault(&e))?;
-                Ok(encode(&reply))
+                let response = self.raft.append_entries(rpc).await.map_err(|e| fault(&e))?;
+                Ok(reply.with(response))
             }
-            RaftRequest::Vote(rpc) => {
+            IncomingRaft::Vote { rpc, reply } => {
                 self.contact.record_vote_request(Instant::now());
-                let reply = self.raft.vote(rpc).await.map_err(|e| fault(&e))?;
-                Ok(encode(&reply))
+                let response = self.raft.vote(rpc).await.map_err(|e| fault(&e))?;
+                Ok(reply.with(response))
             }
-            RaftRequest::Snapshot(rpc) => {
+            IncomingRaft::Snapshot { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
-                let reply: SnapshotReply = match self.raft.install_snapshot(rpc).await {
-                    Ok(reply) => Ok(reply),
+                let response = match self.raft.install_snapshot(rpc).await {
+                    Ok(response) => Ok(response),
                     Err(RaftError::APIError(error)) => Err(error),
                     Err(error) => return Err(fault(&error)),
                 };
-                Ok(encode(&reply))
+                Ok(reply.with(response))
             }
         }
     }
@@ -82,59 +82,47 @@ pub(crate) struct MapService {
 }
 
 #[async_trait]
-impl Handler for MapService {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        Ok(encode(&self.answer(from, decode(&body)?).await))
-    }
-}
+impl RequestHandler for MapService {
+    type Protocol = MapRequest;
 
-impl MapService {
-    async fn answer(&self, from: NodeId, question: MapRequest) -> MapResponse {
-        match question {
-            MapRequest::Leave { .. } if self.shown.is_removed(from) => MapResponse::Uncertain,
-            MapRequest::LogEnd => responder::log_end(&self.store, self.store.last()),
-            MapRequest::Applied => MapResponse::Index(*self.shown.applied.borrow()),
-            MapRequest::Propose(proposal) => self.propose(from, *proposal).await,
-            MapRequest::ReadIndex => self.read_index().await,
-            MapRequest::WouldVote { last } => MapResponse::Poll(self.contact.would_vote(
-                last >= self.store.last(),
-                self.lease,
-                Instant::now(),
-            )),
-            MapRequest::Status => match self.raft.is_initialized().await {
-                Ok(initialised) => MapResponse::Status { initialised },
-                Err(_) => MapResponse::Uncertain,
-            },
-            MapRequest::LastIncarnation => {
+    async fn handle(&self, from: NodeId, request: MapRequest) -> Result<Replied<MapRequest>, RpcError> {
+        Ok(match request.into_incoming() {
+            IncomingMap::LogEnd { reply } => reply.with(responder::log_end(&self.store, self.store.last())),
+            IncomingMap::Applied { reply } => reply.with(Ok(*self.shown.applied.borrow())),
+            IncomingMap::Propose { proposal, reply } => reply.with(self.propose(from, *proposal).await),
+            IncomingMap::ReadIndex { reply } => reply.with(self.read_index().await),
+            IncomingMap::WouldVote { last, reply } => {
+                let is_recent = last >= self.store.last();
+                reply.with(Some(self.contact.would_vote(is_recent, self.lease, Instant::now())))
+            }
+            IncomingMap::Status { reply } => reply.with(self.raft.is_initialized().await.ok()),
+            IncomingMap::LastIncarnation { reply } => {
                 let leads = self.contact.leads(Instant::now());
-                responder::last_incarnation(
-                    &self.store,
-                    &self.shown,
-                    from,
-                    self.store.last().is_some(),
-                    leads,
-                )
+                let initialised = self.store.last().is_some();
+                reply.with(responder::last_incarnation(&self.store, &self.shown, from, initialised, leads))
             }
-            MapRequest::Announce { incarnation } => {
-                responder::record_incarnation(&self.store, from, incarnation).await
+            IncomingMap::Announce { incarnation, reply } => {
+                reply.with(self.store.record_incarnation(from, incarnation).await.is_ok())
             }
-            MapRequest::Leave { incarnation } => self.request_removal(from, incarnation),
-            MapRequest::Evidence => {
+            IncomingMap::Leave { incarnation, reply } => reply.with(self.request_removal(from, incarnation)),
+            IncomingMap::Evidence { reply } => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
                 let configs = membership.membership().get_joint_config().clone();
                 // Metrics can lag behind the log.
                 let configs = self.store.voter_configs().unwrap_or(configs);
                 let voters = KnownVoters { as_of: self.store.last(), configs };
-                responder::evidence(&self.store, &self.acknowledged, from, voters)
+                reply.with((responder::durable_mark(&self.store, &self.acknowledged, from), voters))
             }
-            MapRequest::Rejoin => {
+            IncomingMap::Rejoin { reply } => {
                 self.reenter.cancel();
-                MapResponse::Recorded
+                reply.with(true)
             }
-        }
+        })
     }
+}
 
-    async fn propose(&self, from: NodeId, proposal: MapProposal) -> MapResponse {
+impl MapService {
+    async fn propose(&self, from: NodeId, proposal: MapProposal) -> Result<ProposalResult, NotServed> {
         // Only the leader appends, so a proposal that comes from this node is the leader's or gets no further.
         let is_own = from.0 == self.raft.metrics().borrow().id;
         let objection = match proposal.id.node == from {
@@ -142,34 +130,37 @@ impl MapService {
             false => Some("a node proposes only in its own name"),
         };
         if let Some(objection) = objection {
-            return MapResponse::Outcome(Err(CommandError::Unsafe(objection.to_owned())));
+            return Ok(Err(CommandError::Unsafe(objection.to_owned())));
         }
         match self.batcher.submit(proposal).await {
-            Submitted::Outcome(outcome) => MapResponse::Outcome(outcome),
-            Submitted::NotLeader(leader) => MapResponse::NotLeader { leader },
-            Submitted::Uncertain => MapResponse::Uncertain,
+            Submitted::Outcome(outcome) => Ok(outcome),
+            Submitted::NotLeader(leader) => Err(NotServed::NotLeader(leader)),
+            Submitted::Uncertain => Err(NotServed::Uncertain),
         }
     }
 
-    fn request_removal(&self, node: NodeId, incarnation: u64) -> MapResponse {
+    fn request_removal(&self, node: NodeId, incarnation: u64) -> Result<(), NotServed> {
+        if self.shown.is_removed(node) {
+            return Err(NotServed::Uncertain);
+        }
         // The request is stale: the node has already rejoined.
         if self.store.incarnation_of(node) >= Some(incarnation) {
-            return MapResponse::Uncertain;
+            return Err(NotServed::Uncertain);
         }
         if !self.contact.leads(Instant::now()) {
-            return MapResponse::NotLeader { leader: None };
+            return Err(NotServed::NotLeader(None));
         }
-        if self.removals.request(node, incarnation) { MapResponse::Left } else { MapResponse::Uncertain }
+        if self.removals.request(node, incarnation) { Ok(()) } else { Err(NotServed::Uncertain) }
     }
 
     /// Raft confirms with a quorum that this node still leads.
-    async fn read_index(&self) -> MapResponse {
+    async fn read_index(&self) -> Result<Option<LogId>, NotServed> {
         match self.raft.get_read_log_id().await {
-            Ok((index, _)) => MapResponse::Index(index),
+            Ok((index, _)) => Ok(index),
             Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
-                MapResponse::NotLeader { leader: forward.leader_id }
+                Err(NotServed::NotLeader(forward.leader_id))
             }
-            Err(_) => MapResponse::Uncertain,
+            Err(_) => Err(NotServed::Uncertain),
         }
     }
 }

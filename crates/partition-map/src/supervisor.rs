@@ -20,7 +20,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 use quorate_model::{NodeId, PartitionMap};
-use quorate_transport::{PeerNetwork, Service};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -97,8 +97,8 @@ impl RaftSupervisor {
             };
             let answering =
                 RaftService { raft: raft.clone(), contact: contact.clone(), shown: shown.clone() };
-            peers.register(Service::Raft, Arc::new(answering));
-            peers.register(Service::Map, Arc::new(service));
+            peers.serve_requests(answering);
+            peers.serve_requests(service);
             let campaign = Campaign {
                 node: config.node,
                 schedule: Campaign::times(config.lease(), config.election_min_ms, config.election_max_ms),
@@ -268,7 +268,7 @@ impl RaftSupervisor {
             acknowledged: self.acknowledged.clone(),
             voters: store.voters().await,
         };
-        self.peers.register(Service::Map, Arc::new(responder));
+        self.peers.serve_requests(responder);
     }
 
     async fn run_again(&self, store: Store, next_life: u64) -> Running {

@@ -7,14 +7,21 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
+use quorate_transport::{BareReply, PeerProtocol, Service};
 use serde::{Deserialize, Serialize};
 
-/// `Service::Raft`: Raft's own requests.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum RaftRequest {
-    Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<u64>),
-    Snapshot(InstallSnapshotRequest<Types>),
+quorate_transport::requests! {
+    /// `Service::Raft`: Raft's own requests.
+    #[derive(Serialize, Deserialize)]
+    pub(crate) enum RaftRequest -> BareReply, handled as IncomingRaft {
+        Append(rpc: AppendEntriesRequest<Types>) as AppendEntries -> AppendReply,
+        Vote(rpc: VoteRequest<u64>) as RequestVote -> VoteReply,
+        Snapshot(rpc: InstallSnapshotRequest<Types>) as InstallSnapshot -> SnapshotReply,
+    }
+}
+
+impl PeerProtocol for RaftRequest {
+    const SERVICE: Service = Service::Raft;
 }
 
 pub(crate) type AppendReply = AppendEntriesResponse<u64>;
@@ -22,37 +29,67 @@ pub(crate) type VoteReply = VoteResponse<u64>;
 /// A mismatch makes the sender restart the transfer.
 pub(crate) type SnapshotReply = Result<InstallSnapshotResponse<u64>, InstallSnapshotError>;
 
-/// `Service::Map`: all other requests.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum MapRequest {
-    Propose(Box<MapProposal>),
-    /// Asks for the index that a linearizable read must wait for.
-    ReadIndex,
-    /// The pre-vote poll of a candidate whose log ends at `last`.
-    WouldVote {
-        last: Option<LogId>,
-    },
-    Status,
-    // Since 0.2; earlier releases refuse what follows.
-    /// Asks for the sender's latest known incarnation.
-    LastIncarnation,
-    /// Announces the sender's new incarnation.
-    Announce {
-        incarnation: u64,
-    },
-    /// The sender has lost its state and asks for removal from the group, to rejoin with this incarnation.
-    Leave {
-        incarnation: u64,
-    },
-    // Since 0.3.
-    /// Asks what the sender has had on disk, and which nodes vote.
-    Evidence,
-    /// The leader has found the receiver's log rolled back. The receiver stops Raft and rejoins.
-    Rejoin,
-    /// Since 0.9.
-    LogEnd,
-    /// Asks for the last entry that the receiver's map shows. Since 0.10.
-    Applied,
+quorate_transport::requests! {
+    /// `Service::Map`: all other requests.
+    #[derive(Debug, Serialize, Deserialize)]
+    pub(crate) enum MapRequest -> MapResponse, handled as IncomingMap {
+        Propose(proposal: Box<MapProposal>) as Propose -> Result<ProposalResult, NotServed> => {
+            (Ok(outcome)) = Outcome(outcome),
+            (Err(NotServed::NotLeader(leader))) = NotLeader { leader },
+            (Err(NotServed::Uncertain)) = Uncertain,
+        },
+        /// Asks for the index that a linearizable read must wait for.
+        ReadIndex as GetReadIndex -> Result<Option<LogId>, NotServed> => {
+            (Ok(index)) = Index(index),
+            (Err(NotServed::NotLeader(leader))) = NotLeader { leader },
+            (Err(NotServed::Uncertain)) = Uncertain,
+        },
+        /// The pre-vote poll of a candidate whose log ends at `last`.
+        WouldVote { last: Option<LogId> } as WouldVote -> Option<Poll> => {
+            (Some(poll)) = Poll(poll),
+            None = Uncertain,
+        },
+        Status as IsInitialised -> Option<bool> => {
+            (Some(initialised)) = Status { initialised },
+            None = Uncertain,
+        },
+        // Since 0.2; earlier releases refuse what follows.
+        /// Asks for the sender's latest known incarnation.
+        LastIncarnation as GetLastIncarnation -> KnownIncarnation => {
+            (KnownIncarnation { incarnation, registered, initialised, leads }) =
+                LastIncarnation { incarnation, registered, initialised, leads },
+        },
+        /// Announces the sender's new incarnation.
+        Announce { incarnation: u64 }
+            as AnnounceIncarnation -> bool => { true = Recorded, false = Uncertain },
+        /// The sender has lost its state and asks for removal from the group, to rejoin with this incarnation.
+        Leave { incarnation: u64 } as LeaveGroup -> Result<(), NotServed> => {
+            (Ok(())) = Left,
+            (Err(NotServed::NotLeader(leader))) = NotLeader { leader },
+            (Err(NotServed::Uncertain)) = Uncertain,
+        },
+        // Since 0.3.
+        /// Asks what the sender has had on disk, and which nodes vote.
+        Evidence as GetEvidence -> (DurableMark, KnownVoters) => {
+            (durable, voters) = Evidence { durable, voters },
+        },
+        /// The leader has found the receiver's log rolled back. The receiver stops Raft and rejoins.
+        Rejoin as OrderRejoin -> bool => { true = Recorded, false = Uncertain },
+        /// Since 0.9.
+        LogEnd as GetLogEnd -> EndOfLog => {
+            (EndOfLog { last, is_outdated }) = LogEnd { last, is_outdated },
+        },
+        /// Asks for the last entry that the receiver's map shows. Since 0.10.
+        Applied as GetApplied -> Result<Option<LogId>, NotServed> => {
+            (Ok(index)) = Index(index),
+            (Err(NotServed::NotLeader(leader))) = NotLeader { leader },
+            (Err(NotServed::Uncertain)) = Uncertain,
+        },
+    }
+}
+
+impl PeerProtocol for MapRequest {
+    const SERVICE: Service = Service::Map;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -88,6 +125,26 @@ pub(crate) enum MapResponse {
         last: Option<LogId>,
         is_outdated: bool,
     },
+}
+
+pub(crate) enum NotServed {
+    /// Names the leader, if it is known.
+    NotLeader(Option<u64>),
+    /// The request did not complete, but may still take effect.
+    Uncertain,
+}
+
+/// What a peer knows of the sender, and its own state.
+pub(crate) struct KnownIncarnation {
+    pub(crate) incarnation: Option<u64>,
+    pub(crate) registered: bool,
+    pub(crate) initialised: bool,
+    pub(crate) leads: bool,
+}
+
+pub(crate) struct EndOfLog {
+    pub(crate) last: Option<LogId>,
+    pub(crate) is_outdated: bool,
 }
 
 /// A voter's response to a pre-vote poll.

@@ -35,7 +35,7 @@ pub use context::{Observe, TenancyParts};
 pub use quorate_model::SqlError as Told;
 
 use context::Tenancy;
-use quorate_transport::Service;
+use quorate_transport::TypedCalls;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +44,7 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_p
     let tenancy = Arc::new(Tenancy::new(parts));
     preparation::register(&tenancy);
     let parts = &tenancy.parts;
-    parts.peers.register(Service::Tenancy, Arc::new(service::TenancyService(tenancy.clone())));
+    parts.peers.serve_requests(service::TenancyService(tenancy.clone()));
     let runtime = tokio::runtime::Handle::current();
     let agent = Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime });
     tokio::spawn(stop.clone().run_until_cancelled_owned(grants::run(tenancy.clone())));
@@ -58,12 +58,8 @@ pub async fn follow_server(
     peers: &quorate_transport::Peers,
     database: quorate_model::DatabaseId,
 ) -> Result<(), String> {
-    let request = quorate_transport::encode(&(database, requests::TenancyRequest::Follow));
-    let reply = peers
-        .call(peers.me(), Service::Tenancy, request, requests::PATIENCE)
-        .await
-        .map_err(|error| error.to_string())?;
-    let outcome: Result<errors::Outcome, Told> =
-        quorate_transport::decode(&reply).map_err(|error| error.to_string())?;
+    let request = requests::TenancyCall(database, requests::TenancyRequest::Follow);
+    let outcome =
+        peers.ask(peers.me(), request, requests::PATIENCE).await.map_err(|error| error.to_string())?;
     outcome.map(drop).map_err(|error| error.message)
 }

@@ -4,7 +4,7 @@ use crate::context::Tenancy;
 use crate::errors::Outcome;
 use futures::StreamExt;
 use quorate_model::{Database, DatabaseId, ServerId, SqlError};
-use quorate_transport::{CallError, Service, decode, encode};
+use quorate_transport::{CallError, EncodedRequest, PeerProtocol, Service, TypedCalls};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -37,6 +37,15 @@ pub enum TenancyRequest {
     },
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+pub struct TenancyCall(pub DatabaseId, pub TenancyRequest);
+
+quorate_transport::requests!(TenancyCall -> Result<Outcome, SqlError>);
+
+impl PeerProtocol for TenancyCall {
+    const SERVICE: Service = Service::Tenancy;
+}
+
 /// Whether the database takes logins, or will again.
 pub fn is_in_service(database: &Database) -> bool {
     database.is_in_service()
@@ -50,7 +59,7 @@ impl Tenancy {
         request: &TenancyRequest,
         until: Instant,
     ) -> Result<Outcome, SqlError> {
-        let body = encode(&(database, request));
+        let call = EncodedRequest::new(TenancyCall(database, request.clone()));
         loop {
             let map = self.map();
             let record = map.databases.get(&database).filter(|record| !record.is_dropping());
@@ -63,15 +72,9 @@ impl Tenancy {
                 None => {
                     SqlError::unavailable(format!("database \"{}\" is {}", record.name, record.phase.name()))
                 }
-                Some(node) => match self.parts.peers.call(node, Service::Tenancy, body.clone(), left).await {
-                    Ok(reply) => {
-                        match decode::<Result<Outcome, SqlError>>(&reply)
-                            .map_err(|error| SqlError::unavailable(error.to_string()))?
-                        {
-                            Err(error) if error.code == SqlError::UNAVAILABLE => error,
-                            answer => return answer,
-                        }
-                    }
+                Some(node) => match self.parts.peers.ask_encoded(node, &call, left).await {
+                    Ok(Err(error)) if error.code == SqlError::UNAVAILABLE => error,
+                    Ok(answer) => return answer,
                     Err(CallError::Timeout(_)) => {
                         return Err(SqlError::unknown_outcome(format!(
                             "database \"{}\" did not answer in time",
@@ -112,6 +115,12 @@ impl Tenancy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_call_is_encoded_like_the_recorded_pair() {
+        let pair = quorate_transport::encode(&(DatabaseId(7), TenancyRequest::Follow));
+        assert_eq!(TenancyCall(DatabaseId(7), TenancyRequest::Follow).encode_message(), pair);
+    }
 
     #[test]
     fn recorded_messages() {

@@ -3,26 +3,27 @@
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver, from_server};
 use crate::forwarding::parse_order;
-use crate::requests::{PATIENCE, TenancyRequest};
+use crate::requests::{PATIENCE, TenancyCall, TenancyRequest};
 use crate::roles;
 use crate::sync::{SyncReason, connect, sync};
-use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SqlError};
 use quorate_proxy::helpers_of;
 use quorate_proxy::sql::server::{DatabaseStatement, RewriteContext, is_role_grant, rewrite};
-use quorate_transport::{Handler, RpcError, decode, encode};
+use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
 
 pub struct TenancyService(pub Arc<Tenancy>);
 
 #[async_trait::async_trait]
-impl Handler for TenancyService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        let (database, request) = decode(&body)?;
+impl RequestHandler for TenancyService {
+    type Protocol = TenancyCall;
+
+    async fn handle(&self, _: NodeId, request: TenancyCall) -> Result<Replied<TenancyCall>, RpcError> {
+        let (TenancyCall(database, request), reply) = request.into_incoming();
         let answer = tokio::time::timeout(2 * PATIENCE, answer(&self.0, database, request)).await;
-        Ok(encode(&answer.unwrap_or_else(|_| Err(SqlError::unavailable("the database does not answer")))))
+        Ok(reply.with(answer.unwrap_or_else(|_| Err(SqlError::unavailable("the database does not answer")))))
     }
 }
 

@@ -5,6 +5,8 @@
 //! certificate signed by the cluster's authority, never by its address or its messages. Only
 //! [`enrolment`] and [`region`] calls are taken from others.
 //!
+//! Services declare their calls with [`requests!`], and make them through [`TypedCalls`].
+//!
 //! A call ends within its deadline, and at once if its connection breaks. Frames, queues and connections are
 //! bounded. The transport never retries a call, since only the caller knows whether that is safe. Nor does it
 //! detect node failures: [`Peers::on_lost`] is a hint for the ring.
@@ -17,6 +19,7 @@
 //! frame      := length u32 big-endian, body
 //! ```
 
+mod ask;
 pub mod authority;
 pub mod certificate;
 mod dial;
@@ -36,6 +39,7 @@ mod peers;
 pub mod places;
 mod read_ahead;
 pub mod region;
+mod request;
 mod service;
 mod stream;
 mod verify;
@@ -43,6 +47,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
+pub use ask::{CallBody, EncodedRequest, NodeReplies, PeerProtocol, RequestHandler, TypedCalls};
 pub use error::{CallError, RpcError};
 pub use frame::{MAX_FRAME_BYTES, decode, encode, read_frame, write_frame};
 pub use handler::{Handler, StreamHandler};
@@ -51,6 +56,7 @@ pub use link::MAX_CALLS_IN_FLIGHT;
 pub use local::{LocalStream, connect_unlinked, is_silent};
 pub use network::PeerNetwork;
 pub use peers::Peers;
+pub use request::{BareReply, CommonRefusal, Protocol, Replied, ReplyTo, Request};
 pub use service::{Service, StreamKind};
 pub use stream::PeerStream;
 pub use verify::any_server;

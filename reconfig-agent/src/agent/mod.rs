@@ -51,12 +51,12 @@ pub use restored::mark_all_restored;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};
-use crate::protocol::{AgentRequest, AgentResponse, decode_detailed, encode_detailed, retain_own};
+use crate::protocol::{AgentRequest, IncomingAgent, retain_own};
 use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
-use quorate_transport::{Handler, PeerNetwork, RpcError, Service};
+use quorate_transport::{PeerNetwork, Protocol, Replied, RequestHandler, RpcError, TypedCalls};
 use replica::LocalReplica;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -140,7 +140,7 @@ impl Agent {
     /// Starts accepting requests at the peer port. Received reports go to `coordinator`.
     pub fn serve(&self, coordinator: Coordinator) {
         if self.0.coordinator.set(coordinator).is_ok() {
-            self.0.peers.register(Service::Agent, Arc::new(self.clone()));
+            self.0.peers.serve_requests(self.clone());
         }
     }
 
@@ -179,9 +179,14 @@ impl Agent {
 }
 
 #[async_trait::async_trait]
-impl Handler for Agent {
-    async fn call(&self, from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, RpcError> {
-        let mut request = decode_detailed(&body)?;
+impl RequestHandler for Agent {
+    type Protocol = AgentRequest;
+
+    async fn handle(
+        &self,
+        from: NodeId,
+        mut request: AgentRequest,
+    ) -> Result<Replied<AgentRequest>, RpcError> {
         match &mut request {
             AgentRequest::Order(_) | AgentRequest::ApplyCapacity(_) if !self.0.map.is_led_by(from).await => {
                 return Err(RpcError(format!("{from} does not lead the map, so it gives no orders")));
@@ -191,43 +196,40 @@ impl Handler for Agent {
             }
             _ => {}
         }
-        let response = match request {
-            AgentRequest::Ping => AgentResponse::Done,
-            AgentRequest::Reports => AgentResponse::Reports(self.answer_reports().await),
-            AgentRequest::Disks => AgentResponse::Disks(self.disks()),
-            AgentRequest::Capacities => AgentResponse::Capacities(self.capacities()),
-            AgentRequest::ApplyCapacity(order) => {
-                AgentResponse::CapacityApplied(self.apply_capacity(order).await)
-            }
-            AgentRequest::Confirm { voter, epoch } => AgentResponse::Confirmed(self.confirms(voter, epoch)),
-            AgentRequest::Order(order) => AgentResponse::OrderResult(self.execute_order(order).await),
-            AgentRequest::Push(reports) => {
+        Ok(match request.into_incoming() {
+            IncomingAgent::Ping { reply } => reply.with(()),
+            IncomingAgent::Reports { reply } => reply.with(self.answer_reports().await),
+            IncomingAgent::Disks { reply } => reply.with(self.disks()),
+            IncomingAgent::Capacities { reply } => reply.with(self.capacities()),
+            IncomingAgent::ApplyCapacity { order, reply } => reply.with(self.apply_capacity(order).await),
+            IncomingAgent::Confirm { voter, epoch, reply } => reply.with(self.confirms(voter, epoch)),
+            IncomingAgent::Order { order, reply } => reply.with(self.execute_order(order).await),
+            IncomingAgent::Push { reports, reply } => {
                 if let Some(coordinator) = self.0.coordinator.get() {
                     coordinator.submit_reports(from, reports).await;
                 }
-                AgentResponse::Done
+                reply.with(())
             }
-            AgentRequest::PushNews(reports) => {
+            IncomingAgent::PushNews { reports, reply } => {
                 if let Some(coordinator) = self.0.coordinator.get() {
                     coordinator.submit_news(from, reports).await;
                 }
-                AgentResponse::Done
+                reply.with(())
             }
-            AgentRequest::Scrub { replica, after, request } => {
-                let reply = self.answer_scrub(from, replica, after, request).await;
-                AgentResponse::Scrubbed(reply.map_err(|error| error.to_string()))
+            IncomingAgent::Scrub { replica, after, request, reply } => {
+                let answer = self.answer_scrub(from, replica, after, request).await;
+                reply.with(answer.map(Replied::into_response).map_err(|error| error.to_string()))
             }
-            AgentRequest::Anchor { primary, standby, request } => {
-                let reply = self.answer_standby(from, primary, standby, request).await;
-                AgentResponse::Anchor(reply.map_err(|error| error.to_string()))
+            IncomingAgent::Anchor { primary, standby, request, reply } => {
+                let answer = self.answer_standby(from, primary, standby, request).await;
+                reply.with(answer.map(Replied::into_response).map_err(|error| error.to_string()))
             }
-            AgentRequest::Doubt(node) => {
+            IncomingAgent::Doubt { node, reply } => {
                 if let Some(coordinator) = self.0.coordinator.get() {
                     coordinator.force_suspicion(node, from);
                 }
-                AgentResponse::Done
+                reply.with(())
             }
-        };
-        Ok(encode_detailed(response))
+        })
     }
 }

@@ -6,11 +6,11 @@
 
 use super::Agent;
 use super::lease::voters;
-use crate::protocol::{AgentRequest, AgentResponse};
+use crate::protocol::ConfirmTerm;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
-use quorate_transport::{Service, decode, encode};
+use quorate_transport::TypedCalls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,9 +51,8 @@ impl Agent {
     }
 
     async fn ask_to_confirm(&self, voter: ReplicaId, node: NodeId, epoch: Epoch) -> bool {
-        let body = encode(&AgentRequest::Confirm { voter, epoch });
-        match self.0.peers.call(node, Service::Agent, body, CONFIRM_DEADLINE).await {
-            Ok(answer) => matches!(decode(&answer), Ok(AgentResponse::Confirmed(true))),
+        match self.0.peers.ask(node, ConfirmTerm { voter, epoch }, CONFIRM_DEADLINE).await {
+            Ok(is_confirmed) => is_confirmed,
             Err(error) => {
                 tracing::debug!(replica = %voter, %node, %error, "a voter did not confirm");
                 false

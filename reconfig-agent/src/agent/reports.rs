@@ -5,12 +5,12 @@ use super::replica::{LocalReplica, SleepReadiness};
 use crate::decide::replay_lag::{ReplayLag, ReplayMeter};
 use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
-use crate::protocol::{AgentRequest, encode_detailed};
+use crate::protocol::{AgentRequest, PushChangedReports, PushReports};
 use quorate_model::{
     DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaDetails, ReplicaId, ReplicaReport,
     RunState, Timeline,
 };
-use quorate_transport::Service;
+use quorate_transport::{Request, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -193,8 +193,8 @@ impl Agent {
             let reports = self.reports();
             let known = told.take().filter(|(node, _)| *node == to);
             let delivered = match known.and_then(|(_, known)| news_among(&known, &reports)) {
-                Some(news) => news.is_empty() || self.tell(to, AgentRequest::PushNews(news)).await,
-                None => self.tell(to, AgentRequest::Push(reports.clone())).await,
+                Some(news) => news.is_empty() || self.tell(to, PushChangedReports(news)).await,
+                None => self.tell(to, PushReports(reports.clone())).await,
             };
             told = delivered.then_some((to, reports));
         }
@@ -205,12 +205,12 @@ impl Agent {
         // A node whose copy of the map has failed knows no leader, and sends to all nodes.
         let told = leader.map_or_else(|| self.0.peers.nodes(), |leader| vec![leader]);
         let reports = self.reports();
-        let tell = |node| self.tell(node, AgentRequest::Push(reports.clone()));
+        let tell = |node| self.tell(node, PushReports(reports.clone()));
         futures::future::join_all(told.into_iter().map(tell)).await;
     }
 
-    async fn tell(&self, node: NodeId, request: AgentRequest) -> bool {
-        let answer = self.0.peers.call(node, Service::Agent, encode_detailed(request), PUSH_DEADLINE).await;
+    async fn tell(&self, node: NodeId, request: impl Request<Protocol = AgentRequest>) -> bool {
+        let answer = self.0.peers.ask(node, request, PUSH_DEADLINE).await;
         answer.inspect_err(|error| tracing::debug!(%node, %error, "a report was not delivered")).is_ok()
     }
 }

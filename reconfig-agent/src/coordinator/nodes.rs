@@ -3,10 +3,10 @@
 
 use super::inbox::CoordinatorEvent;
 use crate::decide::{NodeDown, Timers};
-use crate::protocol::{AgentRequest, AgentResponse, ask_disks, ask_reports_of, retain_own};
+use crate::protocol::{PingNode, ask_disks, ask_reports_of, retain_own};
 use quorate_model::disk::replica_disk;
 use quorate_model::{DiskReport, NodeId, PartitionMap};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -198,8 +198,7 @@ fn ping(
 ) {
     let (peers, inbox, began) = (peers.clone(), inbox.clone(), Instant::now());
     tokio::spawn(async move {
-        let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), deadline).await;
-        let answered = answer.is_ok_and(|a| decode::<AgentResponse>(&a).is_ok());
+        let answered = peers.ask(node, PingNode, deadline).await.is_ok();
         let silent_ms = silent_ms.unwrap_or(began.elapsed().as_millis() as u64);
         // Fails only if the actor has stopped.
         let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;

@@ -3,13 +3,13 @@
 
 use crate::decide::rollout::{RolloutStep, step_of};
 use crate::map::{Leader, MapAccess};
-use crate::protocol::{AgentRequest, AgentResponse, CapacityAction, CapacityOrder, ask_capacities};
+use crate::protocol::{ApplyCapacityOrder, CapacityAction, CapacityOrder, ask_capacities};
 use quorate_clock::unix_ms;
 use quorate_model::parameters::ParameterChanges;
 use quorate_model::{
     Capacity, CapacityGoal, Command, Database, DatabaseId, Event, EventKind, NodeId, ReplicaId,
 };
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -144,13 +144,7 @@ impl Rollout<'_> {
         let node = self.database.node_of(replica).ok_or("the replica is gone")?;
         let order =
             CapacityOrder { replica, version: self.database.version, goal: self.goal, action, values };
-        let answer = self
-            .peers
-            .call(node, Service::Agent, encode(&AgentRequest::ApplyCapacity(order)), ORDER_DEADLINE)
-            .await;
-        match decode(&answer.map_err(|error| error.to_string())?) {
-            Ok(AgentResponse::CapacityApplied(outcome)) => outcome,
-            _ => Err(format!("{node} gave an unexpected answer")),
-        }
+        let answer = self.peers.ask(node, ApplyCapacityOrder(order), ORDER_DEADLINE).await;
+        answer.map_err(|error| error.to_string())?
     }
 }

@@ -22,11 +22,9 @@ use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_reconfig_agent::instance::{ParameterFault, Postgres};
-use quorate_reconfig_agent::protocol::{
-    AgentRequest, ask_capacities, ask_disks, ask_reports, collect_reports,
-};
+use quorate_reconfig_agent::protocol::{DoubtNode, ask_capacities, ask_disks, ask_reports, collect_reports};
 use quorate_ring::Ring;
-use quorate_transport::{Peers, Service, encode};
+use quorate_transport::{Peers, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -243,11 +241,9 @@ impl AdminContext for AdminService {
 
     async fn suspect(&self, node: NodeId) -> Result<(), SqlError> {
         let leader = self.map.leadership().borrow().leader.ok_or(MapError::NoLeader)?;
-        let body = encode(&AgentRequest::Doubt(node));
         self.peers
-            .call(leader, Service::Agent, body, SUSPECT_DEADLINE)
+            .ask(leader, DoubtNode(node), SUSPECT_DEADLINE)
             .await
-            .map(|_| ())
             .map_err(|e| SqlError::unavailable(format!("the coordinator could not be reached: {e}")))
     }
 

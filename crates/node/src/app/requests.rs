@@ -4,9 +4,10 @@ use crate::inspection::{Inspectable, Inspected, Inspection};
 use crate::restart::Restarter;
 use crate::restart::order::{ProgramStatus, RestartRequest};
 use crate::rotation::steps::{self, SecretStep, SecretUsers, SecretsStatus};
-use bytes::Bytes;
 use quorate_model::NodeId;
-use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
+use quorate_transport::{
+    BareReply, PeerProtocol, Peers, Protocol, Replied, RequestHandler, RpcError, Service, TypedCalls,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,22 @@ const ORDER_DEADLINE: Duration = Duration::from_secs(7);
 /// For a few flushes of a slow disk.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 
-#[derive(Serialize, Deserialize)]
-enum NodeRequest {
-    /// Keeps other nodes from handing their primaries to this one. Since 0.4.
-    IsStopping,
-    /// Since 0.6.
-    Restart(RestartRequest),
-    /// Since 0.7.
-    Inspect(Inspection),
-    /// Since 0.9.
-    Rotate(SecretStep),
+quorate_transport::requests! {
+    #[derive(Serialize, Deserialize)]
+    enum NodeRequest -> BareReply, handled as IncomingNode {
+        /// Keeps other nodes from handing their primaries to this one. Since 0.4.
+        IsStopping as IsStopping -> bool,
+        /// Since 0.6.
+        Restart(order: RestartRequest) as OrderRestart -> Result<ProgramStatus, String>,
+        /// Since 0.7.
+        Inspect(inspection: Inspection) as InspectNode -> Inspected,
+        /// Since 0.9.
+        Rotate(step: SecretStep) as OrderSecretStep -> Result<SecretsStatus, String>,
+    }
+}
+
+impl PeerProtocol for NodeRequest {
+    const SERVICE: Service = Service::Admin;
 }
 
 struct NodeService {
@@ -37,18 +44,22 @@ struct NodeService {
 }
 
 #[async_trait::async_trait]
-impl Handler for NodeService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        Ok(match decode(&body)? {
-            NodeRequest::IsStopping => encode(&self.stopping.is_cancelled()),
-            NodeRequest::Restart(order) => encode(&self.restarter.obey(order).await),
-            NodeRequest::Inspect(inspection) => encode(&self.inspector.answer(inspection).await),
-            NodeRequest::Rotate(step) => {
+impl RequestHandler for NodeService {
+    type Protocol = NodeRequest;
+
+    async fn handle(&self, _: NodeId, request: NodeRequest) -> Result<Replied<NodeRequest>, RpcError> {
+        Ok(match request.into_incoming() {
+            IncomingNode::IsStopping { reply } => reply.with(self.stopping.is_cancelled()),
+            IncomingNode::Restart { order, reply } => reply.with(self.restarter.obey(order).await),
+            IncomingNode::Inspect { inspection, reply } => {
+                reply.with(self.inspector.answer(inspection).await)
+            }
+            IncomingNode::Rotate { step, reply } => {
                 let users = self.secrets.clone();
                 let done = tokio::task::spawn_blocking(move || {
                     steps::carry_out(&users, step).map_err(|error| format!("{error:#}"))
                 });
-                encode(&done.await.unwrap_or_else(|error| Err(error.to_string())))
+                reply.with(done.await.unwrap_or_else(|error| Err(error.to_string())))
             }
         })
     }
@@ -61,12 +72,11 @@ pub fn serve(
     inspector: Box<dyn Inspectable>,
     secrets: SecretUsers,
 ) {
-    peers.register(Service::Admin, Arc::new(NodeService { stopping, restarter, inspector, secrets }));
+    peers.serve_requests(NodeService { stopping, restarter, inspector, secrets });
 }
 
 pub async fn is_stopping(peers: &Peers, node: NodeId, deadline: Duration) -> bool {
-    let answer = peers.call(node, Service::Admin, encode(&NodeRequest::IsStopping), deadline).await;
-    answer.is_ok_and(|body| decode(&body) == Ok(true))
+    peers.ask(node, IsStopping, deadline).await == Ok(true)
 }
 
 /// The inner error is the node's refusal.
@@ -75,9 +85,7 @@ pub async fn request_restart(
     node: NodeId,
     order: RestartRequest,
 ) -> anyhow::Result<Result<ProgramStatus, String>> {
-    Ok(decode(
-        &peers.call(node, Service::Admin, encode(&NodeRequest::Restart(order)), ORDER_DEADLINE).await?,
-    )?)
+    Ok(peers.ask(node, OrderRestart(order), ORDER_DEADLINE).await?)
 }
 
 pub async fn order_secret_step(
@@ -85,13 +93,11 @@ pub async fn order_secret_step(
     node: NodeId,
     step: SecretStep,
 ) -> Result<SecretsStatus, String> {
-    let answer = peers.call(node, Service::Admin, encode(&NodeRequest::Rotate(step)), STEP_DEADLINE).await;
-    decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.0)?
+    peers.ask(node, OrderSecretStep(step), STEP_DEADLINE).await.map_err(|error| error.to_string())?
 }
 
 pub async fn inspect(peers: &Peers, node: NodeId, inspection: Inspection) -> Option<Inspected> {
-    let request = encode(&NodeRequest::Inspect(inspection));
-    decode(&peers.call(node, Service::Admin, request, inspection.deadline()).await.ok()?).ok()
+    peers.ask(node, InspectNode(inspection), inspection.deadline()).await.ok()
 }
 
 #[cfg(test)]

@@ -2,14 +2,14 @@
 //! primaries on many nodes, whose reports then share few entries of the log.
 
 use super::meter::InterruptionReport;
-use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::availability::AvailabilityCommand;
 use quorate_model::{Command, NodeId};
 use quorate_partition_map::MapHandle;
-use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
+use quorate_transport::{
+    BareReply, PeerProtocol, Peers, Protocol, Replied, RequestHandler, RpcError, Service, TypedCalls,
+};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,20 +21,32 @@ const QUEUE: usize = 1024;
 /// An entry takes no further request once it has this many reports.
 const ENTRY_REPORTS: usize = 8192;
 
-/// The reply says whether the map has the reports. Since 0.6.
-#[derive(Serialize, Deserialize)]
-enum AvailabilityRequest {
-    Record(Vec<InterruptionReport>),
+quorate_transport::requests! {
+    /// The reply says whether the map has the reports. Since 0.6.
+    #[derive(Serialize, Deserialize)]
+    enum AvailabilityRequest -> BareReply, handled as IncomingAvailability {
+        Record(reports: Vec<InterruptionReport>) as RecordInterruptions -> bool,
+    }
+}
+
+impl PeerProtocol for AvailabilityRequest {
+    const SERVICE: Service = Service::Availability;
 }
 
 struct Collector(mpsc::Sender<(Vec<InterruptionReport>, oneshot::Sender<()>)>);
 
 #[async_trait::async_trait]
-impl Handler for Collector {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        let AvailabilityRequest::Record(reports) = decode(&body)?;
+impl RequestHandler for Collector {
+    type Protocol = AvailabilityRequest;
+
+    async fn handle(
+        &self,
+        _: NodeId,
+        request: AvailabilityRequest,
+    ) -> Result<Replied<AvailabilityRequest>, RpcError> {
+        let IncomingAvailability::Record { reports, reply } = request.into_incoming();
         let (done, recorded) = oneshot::channel();
-        Ok(encode(&(self.0.try_send((reports, done)).is_ok() && recorded.await.is_ok())))
+        Ok(reply.with(self.0.try_send((reports, done)).is_ok() && recorded.await.is_ok()))
     }
 }
 
@@ -42,15 +54,13 @@ impl Handler for Collector {
 pub async fn submit(map: &MapHandle, peers: &Peers, reports: &[InterruptionReport]) -> bool {
     // A node whose copy of the map has failed knows no leader, but can still propose.
     let leader = map.leadership().borrow().leader.unwrap_or(peers.me());
-    let request = encode(&AvailabilityRequest::Record(reports.to_vec()));
-    let reply = peers.call(leader, Service::Availability, request, DEADLINE).await;
-    reply.is_ok_and(|body| decode(&body) == Ok(true))
+    peers.ask(leader, RecordInterruptions(reports.to_vec()), DEADLINE).await == Ok(true)
 }
 
 /// Begins the measuring once all nodes can store it, and records reports. Runs until it is dropped.
 pub async fn run(map: &MapHandle, peers: &Peers) {
     let (sender, mut requests) = mpsc::channel(QUEUE);
-    peers.register(Service::Availability, Arc::new(Collector(sender)));
+    peers.serve_requests(Collector(sender));
     let propose = async |command| map.propose(Command::Availability(command)).await.is_ok();
     loop {
         let known = map.last_known();

@@ -22,7 +22,7 @@ pub enum SecretFile {
     Password,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum SecretStep {
     /// Whether the file can be replaced.
     Check(SecretFile),

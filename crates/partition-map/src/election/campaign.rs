@@ -5,12 +5,12 @@ use crate::contact::{LeaderContact, disk_wait};
 use crate::runtime::VOTE_DEADLINE;
 use crate::store::LogStore;
 use crate::types::{Metrics, Raft};
-use crate::wire::{MapRequest, MapResponse, Poll};
+use crate::wire::{Poll, WouldVote};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::NodeId;
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
@@ -146,14 +146,14 @@ impl Campaign {
         factor: u32,
     ) -> bool {
         let (begun, limit) = (Instant::now(), limit * factor);
-        let question = encode(&MapRequest::WouldVote { last: self.store.last() });
+        let question = WouldVote { last: self.store.last() };
         let others = configs.iter().flatten().copied().filter(|id| *id != self.node.0);
         let others: BTreeSet<u64> = others.collect();
         let mut asked: FuturesUnordered<_> = others
             .iter()
             .map(|id| {
-                let body = question.clone();
-                async move { (*id, self.peers.call(NodeId(*id), Service::Map, body, limit).await) }
+                let question = question.clone();
+                async move { (*id, self.peers.ask(NodeId(*id), question, limit).await) }
             })
             .collect();
         let mut willing = BTreeSet::from([self.node.0]);
@@ -165,11 +165,11 @@ impl Campaign {
             let deadline = begun + if enough(&willing) { POLL_TIMEOUT * factor } else { limit };
             let Ok(Some((id, answer))) = timeout_at(deadline, asked.next()).await else { break };
             leader_pending &= leader != Some(id);
-            match answer.ok().and_then(|body| decode(&body).ok()) {
-                Some(MapResponse::Poll(Poll::Yes)) => {
+            match answer {
+                Ok(Some(Poll::Yes)) => {
                     willing.insert(id);
                 }
-                Some(MapResponse::Poll(Poll::Leading)) => return false,
+                Ok(Some(Poll::Leading)) => return false,
                 _ => {}
             }
         }

@@ -12,12 +12,14 @@ mod decision;
 pub(crate) mod responder;
 
 use crate::rollback::{KnownVoters, StoreSummary};
-use crate::wire::{MapRequest, MapResponse};
+use crate::wire::{
+    AnnounceIncarnation, GetEvidence, GetLastIncarnation, KnownIncarnation, LeaveGroup, MapRequest,
+};
 use decision::{PeerReport, StartupDecision, decide, newest_voters};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_model::NodeId;
-use quorate_transport::{CallError, PeerNetwork, Service, decode, encode};
+use quorate_transport::{CallError, PeerNetwork, Request, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
@@ -98,14 +100,10 @@ impl StartupCheck<'_> {
     }
 
     async fn query_peer(&self, node: NodeId) -> Option<PeerReport> {
-        let first = self.call(node, &MapRequest::LastIncarnation).await.ok()?;
-        match (first, self.call(node, &MapRequest::Evidence).await.ok()?) {
-            (
-                MapResponse::LastIncarnation { incarnation, registered, initialised, leads },
-                MapResponse::Evidence { durable, voters },
-            ) => Some(PeerReport { incarnation, registered, initialised, leads, durable, voters }),
-            _ => None,
-        }
+        let KnownIncarnation { incarnation, registered, initialised, leads } =
+            self.peers.ask(node, GetLastIncarnation, ROUND).await.ok()?;
+        let (durable, voters) = self.peers.ask(node, GetEvidence, ROUND).await.ok()?;
+        Some(PeerReport { incarnation, registered, initialised, leads, durable, voters })
     }
 
     fn learn_voters(&mut self, reports: &BTreeMap<NodeId, PeerReport>) {
@@ -115,13 +113,13 @@ impl StartupCheck<'_> {
     /// Announces the incarnation, and returns when a majority of the voters has stored it.
     pub(crate) async fn announce(&mut self, incarnation: u64) {
         loop {
-            let read = |answer| matches!(answer, Ok(MapResponse::Recorded)).then_some(());
+            let read = |answer| matches!(answer, Ok(true)).then_some(());
             let is_enough = |noted: &BTreeMap<NodeId, ()>| {
                 self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
             };
             // Wait for all reachable peers: each one can detect a later loss of state.
             let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others().len();
-            if is_enough(&self.ask(&MapRequest::Announce { incarnation }, read, everybody).await) {
+            if is_enough(&self.ask(AnnounceIncarnation { incarnation }, read, everybody).await) {
                 return;
             }
             let reports = self.query_peers(|_| false).await;
@@ -139,8 +137,8 @@ impl StartupCheck<'_> {
                 .to_owned(),
         );
         loop {
-            let read = |answer| matches!(answer, Ok(MapResponse::Left)).then_some(());
-            if !self.ask(&MapRequest::Leave { incarnation }, read, |left| !left.is_empty()).await.is_empty() {
+            let read = |answer| matches!(answer, Ok(Ok(()))).then_some(());
+            if !self.ask(LeaveGroup { incarnation }, read, |left| !left.is_empty()).await.is_empty() {
                 return incarnation;
             }
             let reports = self.query_peers(|_| false).await;
@@ -162,13 +160,15 @@ impl StartupCheck<'_> {
         });
     }
 
-    async fn ask<T>(
+    async fn ask<R: Request<Protocol = MapRequest>, T>(
         &self,
-        question: &MapRequest,
-        read: fn(Result<MapResponse, CallError>) -> Option<T>,
+        question: R,
+        read: fn(Result<R::Reply, CallError>) -> Option<T>,
         is_enough: impl Fn(&BTreeMap<NodeId, T>) -> bool,
     ) -> BTreeMap<NodeId, T> {
-        self.gather(|node| self.call(node, question).map(read), is_enough).await
+        let question = &question;
+        let ask = |node| async move { read(self.peers.ask(node, question.clone(), ROUND).await) };
+        self.gather(ask, is_enough).await
     }
 
     /// Queries all peers concurrently, until the responses suffice or [`ROUND`] has passed.
@@ -189,10 +189,5 @@ impl StartupCheck<'_> {
             responses.extend(answer.map(|answer| (node, answer)));
         }
         responses
-    }
-
-    async fn call(&self, node: NodeId, question: &MapRequest) -> Result<MapResponse, CallError> {
-        let body = self.peers.call(node, Service::Map, encode(question), ROUND).await?;
-        decode(&body).map_err(CallError::Refused)
     }
 }

@@ -1,13 +1,12 @@
 //! Answers the startup checks of other nodes.
 
-use crate::rollback::{Acknowledgements, KnownVoters, OUTDATED_INCARNATION};
+use crate::rollback::{Acknowledgements, DurableMark, KnownVoters, OUTDATED_INCARNATION};
 use crate::store::{LogStore, PublishedMap};
 use crate::types::LogId;
-use crate::wire::{MapRequest, MapResponse};
+use crate::wire::{EndOfLog, IncomingMap, KnownIncarnation, MapRequest, NotServed};
 use async_trait::async_trait;
-use bytes::Bytes;
 use quorate_model::NodeId;
-use quorate_transport::{Handler, RpcError, decode, encode};
+use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 
 /// Answers peers until Raft runs.
 pub(crate) struct StartupResponder {
@@ -19,18 +18,29 @@ pub(crate) struct StartupResponder {
 }
 
 #[async_trait]
-impl Handler for StartupResponder {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        Ok(encode(&match decode(&body)? {
-            MapRequest::LastIncarnation => {
-                last_incarnation(&self.log, &self.shown, from, !self.is_empty, false)
+impl RequestHandler for StartupResponder {
+    type Protocol = MapRequest;
+
+    async fn handle(&self, from: NodeId, request: MapRequest) -> Result<Replied<MapRequest>, RpcError> {
+        Ok(match request.into_incoming() {
+            IncomingMap::LastIncarnation { reply } => {
+                reply.with(last_incarnation(&self.log, &self.shown, from, !self.is_empty, false))
             }
-            MapRequest::Evidence => evidence(&self.log, &self.acknowledged, from, self.voters.clone()),
-            MapRequest::Announce { incarnation } => record_incarnation(&self.log, from, incarnation).await,
-            MapRequest::Status => MapResponse::Status { initialised: !self.is_empty },
-            MapRequest::LogEnd => log_end(&self.log, self.voters.as_of),
-            _ => MapResponse::Uncertain,
-        }))
+            IncomingMap::Evidence { reply } => {
+                reply.with((durable_mark(&self.log, &self.acknowledged, from), self.voters.clone()))
+            }
+            IncomingMap::Announce { incarnation, reply } => {
+                reply.with(self.log.record_incarnation(from, incarnation).await.is_ok())
+            }
+            IncomingMap::Status { reply } => reply.with(Some(!self.is_empty)),
+            IncomingMap::LogEnd { reply } => reply.with(log_end(&self.log, self.voters.as_of)),
+            IncomingMap::Propose { reply, .. } => reply.with(Err(NotServed::Uncertain)),
+            IncomingMap::ReadIndex { reply } => reply.with(Err(NotServed::Uncertain)),
+            IncomingMap::Leave { reply, .. } => reply.with(Err(NotServed::Uncertain)),
+            IncomingMap::Applied { reply } => reply.with(Err(NotServed::Uncertain)),
+            IncomingMap::WouldVote { reply, .. } => reply.with(None),
+            IncomingMap::Rejoin { reply } => reply.with(false),
+        })
     }
 }
 
@@ -40,30 +50,19 @@ pub(crate) fn last_incarnation(
     from: NodeId,
     initialised: bool,
     leads: bool,
-) -> MapResponse {
+) -> KnownIncarnation {
     // The log is not applied until Raft runs.
     let registered = shown.map.borrow().nodes.contains_key(&from) || log.registers(from);
     // The copy of a removed node is outdated for good, so a former majority does not form again.
     let incarnation = if shown.is_removed(from) { Some(u64::MAX / 2) } else { log.incarnation_of(from) };
-    MapResponse::LastIncarnation { incarnation, registered, initialised, leads }
+    KnownIncarnation { incarnation, registered, initialised, leads }
 }
 
-pub(crate) fn log_end(log: &LogStore, last: Option<LogId>) -> MapResponse {
-    MapResponse::LogEnd { last, is_outdated: log.incarnation() == Some(OUTDATED_INCARNATION) }
+pub(crate) fn log_end(log: &LogStore, last: Option<LogId>) -> EndOfLog {
+    EndOfLog { last, is_outdated: log.incarnation() == Some(OUTDATED_INCARNATION) }
 }
 
-pub(crate) fn evidence(
-    log: &LogStore,
-    acknowledged: &Acknowledgements,
-    from: NodeId,
-    voters: KnownVoters,
-) -> MapResponse {
-    MapResponse::Evidence { durable: acknowledged.of(from).max(log.written_by(from)), voters }
-}
-
-pub(crate) async fn record_incarnation(log: &LogStore, from: NodeId, incarnation: u64) -> MapResponse {
-    match log.record_incarnation(from, incarnation).await {
-        Ok(()) => MapResponse::Recorded,
-        Err(_) => MapResponse::Uncertain,
-    }
+/// What `from` is known to have had on its disk.
+pub(crate) fn durable_mark(log: &LogStore, acknowledged: &Acknowledgements, from: NodeId) -> DurableMark {
+    acknowledged.of(from).max(log.written_by(from))
 }

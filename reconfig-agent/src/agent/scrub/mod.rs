@@ -7,13 +7,14 @@ use super::Agent;
 use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::instance::Instance;
-use crate::protocol::{ScrubReply, ScrubRequest};
+use crate::protocol::{IncomingScrub, ScrubRequest};
 use pass::ScrubPass;
 use quorate_clock::unix_ms;
 use quorate_model::damage::{self, Damage, SCRUB_REQUEST, ScrubRecord};
 use quorate_model::settings::{SCRUB_INTERVAL, SCRUB_RATE};
 use quorate_model::{Database, DatabaseId, Feature, Lsn, NodeId, PartitionMap, Phase, ReplicaId, Timeline};
 use quorate_pg_files::page::PAGE_BYTES;
+use quorate_transport::{Protocol, Replied};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -202,7 +203,7 @@ impl Agent {
         replica: ReplicaId,
         after: Lsn,
         request: ScrubRequest,
-    ) -> Result<ScrubReply, HostError> {
+    ) -> Result<Replied<ScrubRequest>, HostError> {
         let (map, replica) = (self.map(), self.replica(replica).ok_or("the replica is not here")?);
         let database =
             map.databases.get(&replica.database).filter(|database| database.primary_node() == Some(from));
@@ -212,10 +213,10 @@ impl Agent {
         let instance = replica.instance.real().filter(|_| follows || database.current.primary == replica.id);
         let instance = instance.ok_or("the replica does not follow the primary")?;
         instance.until_applied(after).await?;
-        Ok(match request {
-            ScrubRequest::List => ScrubReply::Files(instance.relation_files().await?),
-            ScrubRequest::Checkpoint => instance.checkpoint().await.map(|()| ScrubReply::Done)?,
-            ScrubRequest::Read(pieces) => {
+        Ok(match request.into_incoming() {
+            IncomingScrub::List { reply } => reply.with(instance.relation_files().await?),
+            IncomingScrub::Checkpoint { reply } => instance.checkpoint().await.map(|()| reply.with(()))?,
+            IncomingScrub::Read { pieces, reply } => {
                 let _turn = self.0.scrubs.reading.lock().await;
                 let began = Instant::now();
                 let (redo, pieces) = instance.read_pages(pieces).await?;
@@ -224,7 +225,7 @@ impl Agent {
                 if let Some(rate) = map.limit_setting(database, &SCRUB_RATE) {
                     sleep_until(began + Duration::from_secs_f64(bytes / rate as f64)).await;
                 }
-                ScrubReply::Pages { redo, pieces }
+                reply.with((redo, pieces))
             }
         })
     }

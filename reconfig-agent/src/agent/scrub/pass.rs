@@ -9,12 +9,12 @@
 use crate::agent::Agent;
 use crate::agent::host::HostError;
 use crate::instance::Instance;
-use crate::protocol::{AgentRequest, AgentResponse, ScrubReply, ScrubRequest};
+use crate::protocol::{CheckpointReplica, ListRelationFiles, ReadRelationPages, ScrubCall, ScrubRequest};
 use quorate_model::damage::Damage;
 use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_model::{CopyProgress, Database, Lsn, ReplicaId};
 use quorate_pg_files::page::PAGE_BYTES;
-use quorate_transport::{Service, decode, encode};
+use quorate_transport::{EncodedRequest, Request, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -74,9 +74,7 @@ impl<'a> ScrubPass<'a> {
         let mut listings = BTreeMap::new();
         for replica in self.replicas() {
             let after = self.primary.applied_lsn().await?;
-            if let Some(ScrubReply::Files(files)) =
-                self.ask_or_leave_out(replica, after, ScrubRequest::List).await?
-            {
+            if let Some(files) = self.ask_or_leave_out(replica, after, ListRelationFiles).await? {
                 listings.insert(replica, BTreeMap::from_iter(files));
             }
         }
@@ -103,13 +101,14 @@ impl<'a> ScrubPass<'a> {
         for batch in batches(self.files.clone()) {
             show(CopyProgress { done_bytes, total_bytes, elapsed_ms: began.elapsed().as_millis() as u64 });
             done_bytes += batch.iter().map(|(_, pages)| bytes(pages.end - pages.start)).sum::<u64>();
-            let (this, request) = (&*self, &ScrubRequest::Read(batch.clone()));
+            let this = &*self;
+            let request = &ReadRelationPages(batch.clone());
             let ask = |replica: ReplicaId| async move {
                 (replica, this.ask(replica, Lsn(0), request.clone()).await)
             };
             let mut reads = BTreeMap::new();
             for (replica, reply) in futures::future::join_all(self.replicas().into_iter().map(ask)).await {
-                if let Some(ScrubReply::Pages { pieces, .. }) = self.or_leave_out(replica, reply)? {
+                if let Some((_, pieces)) = self.or_leave_out(replica, reply)? {
                     reads.insert(replica, pieces);
                 }
             }
@@ -139,7 +138,7 @@ impl<'a> ScrubPass<'a> {
         // A page that a crash or a base backup has torn is already whole in memory.
         for replica in [self.database.current.primary, suspect] {
             let after = self.primary.applied_lsn().await?;
-            self.ask_or_leave_out(replica, after, ScrubRequest::Checkpoint).await?;
+            self.ask_or_leave_out(replica, after, CheckpointReplica).await?;
         }
         for _ in 0..TRIES {
             if self.read(suspect, &piece).await?.is_none_or(|(_, read)| read.bad.is_none()) {
@@ -209,7 +208,7 @@ impl<'a> ScrubPass<'a> {
         }
         // New pages are zeros on the disk until then.
         let after = self.primary.applied_lsn().await?;
-        self.ask_or_leave_out(replica, after, ScrubRequest::Checkpoint).await?;
+        self.ask_or_leave_out(replica, after, CheckpointReplica).await?;
         for page in (end.saturating_sub(PROBE_PAGES)..end).rev() {
             if let Some((_, last)) =
                 self.read(replica, &(file, page..page + 1)).await?.and_then(|(_, read)| read.first_logged)
@@ -232,18 +231,16 @@ impl<'a> ScrubPass<'a> {
         piece: &Piece,
     ) -> Result<Option<(Lsn, PagesRead)>, HostError> {
         let after = self.primary.applied_lsn().await?;
-        Ok(match self.ask_or_leave_out(replica, after, ScrubRequest::Read(vec![piece.clone()])).await? {
-            Some(ScrubReply::Pages { redo, mut pieces }) => pieces.pop().map(|read| (redo, read)),
-            _ => None,
-        })
+        let reply = self.ask_or_leave_out(replica, after, ReadRelationPages(vec![piece.clone()])).await?;
+        Ok(reply.and_then(|(redo, mut pieces)| Some((redo, pieces.pop()?))))
     }
 
-    async fn ask_or_leave_out(
+    async fn ask_or_leave_out<R: Request<Protocol = ScrubRequest>>(
         &mut self,
         replica: ReplicaId,
         after: Lsn,
-        request: ScrubRequest,
-    ) -> Result<Option<ScrubReply>, HostError> {
+        request: R,
+    ) -> Result<Option<R::Reply>, HostError> {
         if !self.replicas.contains(&replica) {
             return Ok(None);
         }
@@ -251,11 +248,11 @@ impl<'a> ScrubPass<'a> {
         self.or_leave_out(replica, reply)
     }
 
-    fn or_leave_out(
+    fn or_leave_out<T>(
         &mut self,
         replica: ReplicaId,
-        reply: Result<ScrubReply, String>,
-    ) -> Result<Option<ScrubReply>, HostError> {
+        reply: Result<T, String>,
+    ) -> Result<Option<T>, HostError> {
         match reply {
             Err(error) if replica != self.database.current.primary => {
                 tracing::debug!(database = %self.database.id, %replica, error, "a replica is left out of a scrub");
@@ -266,14 +263,18 @@ impl<'a> ScrubPass<'a> {
         }
     }
 
-    async fn ask(&self, replica: ReplicaId, after: Lsn, request: ScrubRequest) -> Result<ScrubReply, String> {
+    async fn ask<R: Request<Protocol = ScrubRequest>>(
+        &self,
+        replica: ReplicaId,
+        after: Lsn,
+        request: R,
+    ) -> Result<R::Reply, String> {
         let node = self.database.node_of(replica).ok_or("the replica is gone")?;
-        let (body, mut tries) = (encode(&AgentRequest::Scrub { replica, after, request }), 0);
+        let call = EncodedRequest::new(ScrubCall { replica, after, request: request.into_message() });
+        let mut tries = 0;
         loop {
-            let answer = self.agent.0.peers.call(node, Service::Agent, body.clone(), DEADLINE).await;
-            let reply = match answer.map(|answer| decode(&answer)) {
-                Ok(Ok(AgentResponse::Scrubbed(reply))) => reply,
-                Ok(_) => Err("an unexpected answer".to_owned()),
+            let reply = match self.agent.0.peers.ask_encoded(node, &call, DEADLINE).await {
+                Ok(answer) => answer.and_then(|response| R::read_reply(response).map_err(|error| error.0)),
                 Err(error) => Err(error.to_string()),
             };
             tries += 1;

@@ -3,8 +3,9 @@
 use super::{AnchorState, StandbyAnchor};
 use crate::agent::Agent;
 use crate::agent::host::HostError;
-use crate::protocol::{AnchorReply, AnchorRequest};
+use crate::protocol::{AnchorRequest, IncomingAnchor};
 use quorate_model::{NodeId, ReplicaId};
+use quorate_transport::{Protocol, Replied};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ impl Agent {
         primary: ReplicaId,
         standby: ReplicaId,
         request: AnchorRequest,
-    ) -> Result<AnchorReply, HostError> {
+    ) -> Result<Replied<AnchorRequest>, HostError> {
         let (map, replica) = (self.map(), self.replica(primary).ok_or("the primary is not here")?);
         let database = map.databases.get(&replica.database).filter(|database| {
             database.node_of(standby) == Some(from) && self.leads(database.id, database.epoch.term())
@@ -40,8 +41,8 @@ impl Agent {
             let keep_bytes = standbys.get(&standby).map_or(u64::MAX, |known| known.keep_bytes);
             standbys.insert(standby, StandbyAnchor { keep_bytes, ..StandbyAnchor::awaited() });
         }
-        Ok(match request {
-            AnchorRequest::Follow { settled, keep_bytes } => {
+        Ok(match request.into_incoming() {
+            IncomingAnchor::Follow { settled, keep_bytes, reply } => {
                 let mut state = state.lock();
                 state.turn.take_if(|(turn, _)| *turn == standby);
                 let known = StandbyAnchor {
@@ -51,33 +52,33 @@ impl Agent {
                     heard: Instant::now(),
                 };
                 state.standbys.insert(standby, known);
-                AnchorReply::Floor(floor)
+                reply.with(floor)
             }
-            AnchorRequest::List { replayed } => {
+            IncomingAnchor::List { replayed, reply } => {
                 let _resting = replica.logical.moving.lock().await;
                 let survey = instance.survey_slots().await?;
                 let anchor = survey
                     .anchor
                     .filter(|anchor| anchor.position().is_some())
                     .ok_or("the primary has no anchor")?;
-                AnchorReply::Listing(
+                reply.with(
                     spawn_blocking(move || instance.list_anchor(anchor.restart, replayed, survey.end))
                         .await??,
                 )
             }
-            AnchorRequest::Read { file, offset } => {
-                AnchorReply::Piece(spawn_blocking(move || instance.read_anchor_file(&file, offset)).await??)
+            IncomingAnchor::Read { file, offset, reply } => {
+                reply.with(spawn_blocking(move || instance.read_anchor_file(&file, offset)).await??)
             }
             // Commits must not wait for the restart, unless no other voter comes.
-            AnchorRequest::Turn { is_overdue } if database.current.voters.contains(&standby) => {
+            IncomingAnchor::Turn { is_overdue, reply } if database.current.voters.contains(&standby) => {
                 let others = &database.current.voters - &[standby].into();
                 let is_covered =
                     others.is_empty() || is_overdue || !others.is_disjoint(&self.followers(database.id));
                 let turn = &mut state.lock().turn;
                 turn.take_if(|(_, since)| since.elapsed() > TURN_LIMIT);
-                AnchorReply::Turn(is_covered && turn.get_or_insert((standby, Instant::now())).0 == standby)
+                reply.with(is_covered && turn.get_or_insert((standby, Instant::now())).0 == standby)
             }
-            AnchorRequest::Turn { .. } => AnchorReply::Turn(true),
+            IncomingAnchor::Turn { reply, .. } => reply.with(true),
         })
     }
 }

@@ -6,10 +6,12 @@ use crate::agent::host::HostError;
 use crate::agent::replica::LocalReplica;
 use crate::decide::slots::{ANCHOR, SlotSurvey};
 use crate::instance::{AnchorFile, AnchorListing, Instance, StopMode};
-use crate::protocol::{AgentRequest, AgentResponse, AnchorReply, AnchorRequest};
+use crate::protocol::{
+    AnchorCall, AnchorRequest, FollowAnchor, ListAnchorFiles, ReadAnchorFile, RequestRestartTurn,
+};
 use quorate_model::settings::COPY_RATE;
 use quorate_model::{Database, Epoch};
-use quorate_transport::{Service, decode, encode};
+use quorate_transport::{Request, TypedCalls};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
@@ -69,11 +71,7 @@ impl AnchorFollower {
             instance.slot_session().await?.drop_slot(name).await?;
         }
         let settled = has_anchor.then(|| replica.logical.state.lock().settled);
-        let AnchorReply::Floor(floor) =
-            source.ask(AnchorRequest::Follow { settled, keep_bytes: survey.keep_bytes }).await?
-        else {
-            return Err("the primary gave no floor".into());
-        };
+        let floor = source.ask(FollowAnchor { settled, keep_bytes: survey.keep_bytes }).await?;
         self.failures.take_if(|_| has_anchor);
         let (failures, failed_at) = self.failures.unwrap_or((0, Instant::now()));
         {
@@ -116,10 +114,7 @@ impl AnchorFollower {
         }
         source.fetch(&survey, staged).await?;
         let asked = Instant::now();
-        while !matches!(
-            source.ask(AnchorRequest::Turn { is_overdue: asked.elapsed() > TURN_PATIENCE }).await?,
-            AnchorReply::Turn(true)
-        ) {
+        while !source.ask(RequestRestartTurn { is_overdue: asked.elapsed() > TURN_PATIENCE }).await? {
             sleep(TURN_PAUSE).await;
         }
         // The database's record may have changed meanwhile.
@@ -151,21 +146,13 @@ async fn on_disk<T: Send + 'static>(
 }
 
 impl AnchorSource<'_> {
-    async fn ask(&self, request: AnchorRequest) -> Result<AnchorReply, HostError> {
-        let (primary, standby) = (self.database.current.primary, self.replica.id);
+    async fn ask<R: Request<Protocol = AnchorRequest>>(&self, request: R) -> Result<R::Reply, HostError> {
+        let primary = self.database.current.primary;
         let node = self.database.node_of(primary).ok_or("there is no primary")?;
-        let body = encode(&AgentRequest::Anchor { primary, standby, request });
-        let answer = self
-            .agent
-            .0
-            .peers
-            .call(node, Service::Agent, body, CALL_DEADLINE)
-            .await
-            .map_err(|error| error.to_string())?;
-        match decode(&answer) {
-            Ok(AgentResponse::Anchor(reply)) => Ok(reply?),
-            _ => Err(format!("{node} gave an unexpected answer").into()),
-        }
+        let call = AnchorCall { primary, standby: self.replica.id, request: request.into_message() };
+        let answer = self.agent.0.peers.ask(node, call, CALL_DEADLINE).await;
+        let response = answer.map_err(|error| error.to_string())??;
+        Ok(R::read_reply(response).map_err(|error| error.0)?)
     }
 
     /// Stages the files that the standby lacks, and returns them.
@@ -174,10 +161,7 @@ impl AnchorSource<'_> {
         survey: &SlotSurvey,
         staged: &mut BTreeSet<AnchorFile>,
     ) -> Result<(AnchorListing, Vec<AnchorFile>), HostError> {
-        let AnchorReply::Listing(listing) = self.ask(AnchorRequest::List { replayed: survey.end }).await?
-        else {
-            return Err("the primary gave no listing".into());
-        };
+        let listing = self.ask(ListAnchorFiles { replayed: survey.end }).await?;
         let bytes: u64 = listing.files.iter().map(|file| file.bytes).sum();
         if bytes > survey.keep_bytes {
             return Err(format!(
@@ -197,10 +181,10 @@ impl AnchorSource<'_> {
             let (mut copy, mut offset) =
                 (on_disk(self.instance, move |instance| instance.stage_anchor_file(&wanted)).await?, 0);
             while offset < file.bytes {
-                let piece = match self.ask(AnchorRequest::Read { file: file.clone(), offset }).await? {
-                    AnchorReply::Piece(piece) if !piece.is_empty() => piece,
-                    _ => return Err("the primary gave no data".into()),
-                };
+                let piece = self.ask(ReadAnchorFile { file: file.clone(), offset }).await?;
+                if piece.is_empty() {
+                    return Err("the primary gave no data".into());
+                }
                 offset += piece.len() as u64;
                 copy = spawn_blocking(move || copy.write_all(&piece).map(|()| copy)).await??;
             }

@@ -4,10 +4,11 @@ use crate::agent::gate::GateControl;
 use crate::agent::host::*;
 use crate::agent::reconciler::ReconcileResult;
 use crate::agent::replica::LocalReplica;
-use crate::agent::{Agent, AgentResponse, Inner};
+use crate::agent::{Agent, Inner};
 use crate::decide::{OperationAttempt, Order, OrderAction, OrderError, OrderReply};
 use crate::instance::{Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode};
 use crate::map::{Leader, MapAccess, ProposeError};
+use crate::protocol::{AgentRequest, AgentResponse};
 use crate::tunnel::{DownstreamStatus, Route};
 use parking_lot::{Mutex, RwLock};
 use quorate_clock::BootTime;
@@ -462,10 +463,13 @@ impl PeerNetwork for Nothing {
         &self,
         _: NodeId,
         _: Service,
-        _: bytes::Bytes,
+        body: bytes::Bytes,
         _: Duration,
     ) -> Result<bytes::Bytes, CallError> {
-        Ok(encode(&AgentResponse::Confirmed(true)))
+        Ok(encode(&match quorate_transport::decode(&body) {
+            Ok(AgentRequest::Confirm { .. }) => AgentResponse::Confirmed(true),
+            _ => AgentResponse::Done,
+        }))
     }
     fn register(&self, _: Service, _: Arc<dyn Handler>) {}
     fn on_lost(&self) -> broadcast::Receiver<NodeId> {

@@ -5,9 +5,9 @@ use crate::coordinator::failpoint;
 use crate::coordinator::inbox::{CoordinatorEvent, SentOrder};
 use crate::coordinator::step_timer::StepTimer;
 use crate::decide::{Order, OrderAction, OrderError, OrderKind, OrderReply};
-use crate::protocol::{AgentRequest, AgentResponse};
+use crate::protocol::ExecuteOrder;
 use quorate_model::{Database, DatabaseId, NodeId, Phase};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,14 +95,6 @@ async fn send_order(
     order: Order,
     deadline: Duration,
 ) -> Result<OrderReply, OrderError> {
-    let body = encode(&AgentRequest::Order(order));
-    let answer = peers
-        .call(node, Service::Agent, body, deadline)
-        .await
-        .map_err(|e| OrderError::Unreachable(e.to_string()))?;
-    match decode::<AgentResponse>(&answer) {
-        Ok(AgentResponse::OrderResult(outcome)) => outcome,
-        Ok(_) => Err(OrderError::Unreachable("an answer of another kind".to_owned())),
-        Err(fault) => Err(OrderError::Unreachable(fault.0)),
-    }
+    let answer = peers.ask(node, ExecuteOrder(order), deadline).await;
+    answer.map_err(|error| OrderError::Unreachable(error.to_string()))?
 }
