@@ -7,6 +7,7 @@ mod backoff;
 mod current;
 mod driver;
 mod keyed;
+mod queue;
 mod registry;
 mod state;
 #[cfg(test)]
@@ -17,6 +18,7 @@ pub use backoff::{Backoff, seed_jitter};
 pub use current::{TaskRun, begin_run, progress, report_failure, report_success, waiting};
 pub use driver::{NextRun, Task, TaskError, TaskFuture, TaskResult, once, spawn_once, spawn_once_on};
 pub use keyed::KeyedTasks;
+pub use queue::{MAX_WAITING_WORK, WorkKind, WorkLimits, WorkLoad, WorkQueue, WorkQueueFull, WorkTicket};
 pub use registry::{
     PlantedFault, TaskPanic, critical_end, panics, plant_fault, snapshot, stuck_critical_task,
 };

@@ -28,6 +28,7 @@ impl ReplicaReport {
         let (bytes, time) = (Unit::Bytes.show(replay_lag_bytes), Unit::Milliseconds.show(replay_lag_ms));
         let lag = (replay_lag_ms >= 1_000).then(|| format!("{bytes} of WAL to replay, about {time}"));
         let scrub = self.details.scrub.map(|scrub| format!("scrub: {}", scrub.describe("read")));
-        copy.map(|copy| copy.describe("copied")).or(lag).or(scrub)
+        let queued = self.details.is_queued.then(|| "waiting in its node's work queue".to_owned());
+        queued.or(copy.map(|copy| copy.describe("copied"))).or(lag).or(scrub)
     }
 }

@@ -173,8 +173,7 @@ impl OperationKind {
         }
     }
 
-    /// How long one attempt may take before the operation is aborted. A base backup takes time in proportion
-    /// to the data, so the limit of a move only catches hangs.
+    /// How long one attempt may go without progress before the operation is aborted.
     pub fn limit_ms(&self) -> u64 {
         const MINUTE: u64 = 60_000;
         match self {

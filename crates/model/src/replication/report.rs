@@ -78,6 +78,12 @@ pub struct ReplicaDetails {
     /// Of a primary that serves logical replication.
     #[serde(skip_serializing_if = "is_default")]
     pub slots: Option<SlotsReport>,
+    /// The replica's copy, rewind or start waits in its node's work queue.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_queued: bool,
+    /// How long ago that work last advanced, or waited in the queue. Time limits count from then.
+    #[serde(skip_serializing_if = "is_default")]
+    pub since_progress_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
