@@ -22,6 +22,7 @@ pub mod certificate;
 pub mod codec;
 mod config;
 mod control;
+mod cron;
 pub mod door;
 mod entry;
 #[cfg(test)]

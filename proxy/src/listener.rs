@@ -123,6 +123,12 @@ impl Proxy {
         }
     }
 
+    /// Begins to accept the jobs of pg_cron from the instances whose sockets are below `run_dir`.
+    pub fn accept_cron_jobs(&self, run_dir: &std::path::Path) {
+        let directory = run_dir.join(quorate_model::tenants::extensions::CRON_SOCKETS);
+        self.shared.cron_directory.send_replace(Some(directory));
+    }
+
     pub fn session_control(&self) -> SessionControl {
         SessionControl(Arc::clone(&self.shared))
     }
@@ -166,6 +172,7 @@ pub fn build_context(
 pub fn spawn_background_tasks(shared: &Arc<ProxyContext>) {
     let (routes, map, stop) = (Arc::clone(&shared.sessions), shared.map.clone(), shared.stop.clone());
     shared.gates.allow_early_reads();
+    crate::cron::task(shared).spawn();
     tokio::spawn(audit::run(Arc::clone(&shared.gates), map.clone(), stop.clone()));
     tokio::spawn(async move { routes.run(map, stop).await });
     let reporting = Arc::clone(shared);

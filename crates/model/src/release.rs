@@ -60,6 +60,8 @@ features! {
         /// Scrubs, the repair of damaged replicas, the guard against wraparound, databases that begin with two replicas,
         /// and archives that outlast a change of credentials or their cluster.
         Repair: 0, 9;
+        /// Jobs of pg_cron that run as sessions of the proxy.
+        CronSessions: 0, 10;
     }
     // The checks of these features are deleted in the next release.
     temporary {

@@ -103,6 +103,9 @@ pub async fn install(client: &Client, admin: &str, equipment: &Equipment) -> Res
             .await
             .map_err(from_driver)?;
     }
+    if extensions.iter().any(|name| name == "pg_cron") {
+        client.batch_execute(include_str!("helper_functions/cron.sql")).await.map_err(from_driver)?;
+    }
     Ok(extensions)
 }
 

@@ -74,7 +74,8 @@ impl Door {
             Ok(Visitor { address, is_loopback, channel: ClientChannel::default(), place, deadline })
         };
         let first = visitor(peer)?;
-        if !self.rules.balancers.as_ref().is_some_and(|all| all.admits(first.ip())) {
+        let is_local = matches!(stream.socket, StreamSocket::Unix(_));
+        if is_local || !self.rules.balancers.as_ref().is_some_and(|all| all.admits(first.ip())) {
             return Ok(first);
         }
         let Some(client) =

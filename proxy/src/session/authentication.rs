@@ -19,8 +19,10 @@ use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
 use quorate_model::{DatabaseId, Feature, NodeId, PartitionMap, Release, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::net::unix::UCred;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -115,6 +117,15 @@ pub async fn authenticate(
         let message = format!("password authentication failed for user \"{}\"", target.user);
         return Err(SqlError::wrong_password(message).fatal().into());
     }
+    admit_role(shared, target, record)
+}
+
+/// Makes the checks that follow the proof of a client's identity.
+fn admit_role(
+    shared: &ProxyContext,
+    target: Target,
+    record: Option<RoleRecord>,
+) -> Result<Authenticated, LoginFailure> {
     let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
     let record = record.ok_or_else(missing)?;
     if shared.map.borrow().is_importing(target.database) {
@@ -123,6 +134,57 @@ pub async fn authenticate(
     }
     check_role(shared, &record, &target)?;
     Ok(Authenticated { target, defaults: record.settings, operator: None, grant: None })
+}
+
+/// A database's scheduler needs no password for that database, because pg_cron has checked who scheduled each job.
+pub async fn authenticate_cron_job(
+    shared: &ProxyContext,
+    caller: UCred,
+    startup: &Startup,
+) -> Result<Authenticated, LoginFailure> {
+    let Some(target) = database_of_scheduler(shared, caller, startup).await else {
+        let error =
+            SqlError::login_refused("only the pg_cron scheduler of an open database may use this socket");
+        return Err(error.fatal().hint("Schedule each job in the database in which it is to run.").into());
+    };
+    if target.user == SUPERUSER {
+        // Only an operator's superuser session can have scheduled this job.
+        let operator = Some("pg_cron".to_owned());
+        return Ok(Authenticated { target, defaults: String::new(), operator, grant: None });
+    }
+    let record = match role(shared, &target, false).await? {
+        RoleLookup::Found(record) => record,
+        RoleLookup::Asleep => {
+            return Err(SqlError::unavailable("the database is falling asleep").fatal().into());
+        }
+    };
+    admit_role(shared, target, record)
+}
+
+/// Finds the primary on this node that has the requested name, and `caller` as its scheduler.
+async fn database_of_scheduler(shared: &ProxyContext, caller: UCred, startup: &Startup) -> Option<Target> {
+    const IS_SCHEDULER: &str =
+        "SELECT 'yes' FROM pg_stat_get_activity($1::int) WHERE backend_type = 'pg_cron launcher'";
+    let pid = caller.pid()?.to_string();
+    let map = shared.map.borrow().clone();
+    let named =
+        Vec::from_iter(map.databases.on_node(shared.config.node).filter(|one| one.name == startup.database));
+    for database in named {
+        let Some(gate) = shared.gates.find(database.id) else { continue };
+        let owner = gate.passing().ok().and_then(|open| open.socket.symlink_metadata().ok());
+        if owner.is_some_and(|file| file.uid() == caller.uid())
+            && gate.read_text(IS_SCHEDULER, &pid).await.is_ok_and(|row| row.is_some())
+        {
+            return Some(Target {
+                database: database.id,
+                server: database.server,
+                user: startup.user.clone(),
+                name: database.name.clone(),
+                mock_secret: Vec::new(),
+            });
+        }
+    }
+    None
 }
 
 /// An operator comes in as a server's admin login, without its password.

@@ -23,6 +23,7 @@ use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, Ses
 use quorate_transport::places::{Party, Place, Places};
 use quorate_transport::{Service, encode};
 use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,8 @@ pub struct ProxyContext {
     /// Without one, statements about the logical server go to PostgreSQL as they are.
     pub server_agent: OnceLock<Arc<dyn ServerAgent>>,
     pub audit_trail: OnceLock<AuditTrail>,
+    /// Where the socket for the jobs of pg_cron belongs, once the node has said so.
+    pub(crate) cron_directory: watch::Sender<Option<PathBuf>>,
     /// The databases whose clients get no server at this node. `None` stands for all.
     pub paused: Mutex<BTreeSet<Option<DatabaseId>>>,
     /// The turns of each database's logins at its primary.
@@ -131,6 +134,7 @@ impl ProxyContext {
             traffic: TrafficBook::default(),
             places: Places::for_sessions(admission.node_limit() as usize),
             server_agent: OnceLock::new(),
+            cron_directory: watch::Sender::new(None),
             audit_trail: OnceLock::new(),
             paused: Mutex::default(),
             lookups: Mutex::default(),

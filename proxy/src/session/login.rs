@@ -2,7 +2,7 @@
 
 use super::ClientSession;
 use super::attach::Attached;
-use super::authentication::{Authenticated, authenticate};
+use super::authentication::{Authenticated, authenticate, authenticate_cron_job};
 use super::context::ProxyContext;
 use super::pooling::PoolMember;
 use super::primary_watcher::{ClientError, PrimaryWatcher};
@@ -36,6 +36,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::unix::UCred;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// A client that tries again at once would cost the node as much as one that is let in.
@@ -48,9 +49,27 @@ impl From<ClientError> for LoginFailure {
 }
 
 /// Serves one connection.
-pub async fn serve(shared: Arc<ProxyContext>, client: Stream, peer: Option<SocketAddr>) {
+pub fn serve(
+    shared: Arc<ProxyContext>,
+    client: Stream,
+    peer: Option<SocketAddr>,
+) -> impl Future<Output = ()> {
+    serve_from(shared, client, peer, None)
+}
+
+/// Serves a connection that the process `caller` has made to the socket for pg_cron.
+pub fn serve_cron_job(shared: Arc<ProxyContext>, client: Stream, caller: UCred) -> impl Future<Output = ()> {
+    serve_from(shared, client, None, Some(caller))
+}
+
+async fn serve_from(
+    shared: Arc<ProxyContext>,
+    client: Stream,
+    peer: Option<SocketAddr>,
+    cron_caller: Option<UCred>,
+) {
     // Boxed, so that the large login future does not occupy memory for the whole session.
-    if let Some(session) = Box::pin(begin(shared, client, peer)).await {
+    if let Some(session) = Box::pin(begin(shared, client, peer, cron_caller)).await {
         session.run().await;
     }
 }
@@ -60,6 +79,7 @@ async fn begin(
     shared: Arc<ProxyContext>,
     client: Stream,
     peer: Option<SocketAddr>,
+    cron_caller: Option<UCred>,
 ) -> Option<Box<ClientSession>> {
     let asks = || shared.map.borrow().servers.values().any(|server| server.client_auth.takes_certificates());
     let (stream, visitor, opening) = shared.door.greet(client, peer, asks).await?;
@@ -75,7 +95,7 @@ async fn begin(
     let slot = Arc::new(SessionHandle::default());
     let mut relay = Relay::new(RelaySide::Entry, stream, slot);
     let outcome = tokio::select! {
-        outcome = log_in(&shared, &mut relay, visitor, startup) => outcome,
+        outcome = log_in(&shared, &mut relay, visitor, startup, cron_caller) => outcome,
         () = shared.stop.cancelled() => Err(super::stopping().into()),
     };
     match outcome {
@@ -109,9 +129,12 @@ async fn log_in(
     relay: &mut Relay,
     mut visitor: Visitor,
     startup: Startup,
+    cron_caller: Option<UCred>,
 ) -> Result<super::LoginResult, LoginFailure> {
-    let Authenticated { target, defaults, operator, grant } =
-        authenticate(shared, relay, &mut visitor, &startup).await?;
+    let Authenticated { target, defaults, operator, grant } = match cron_caller {
+        Some(caller) => Box::pin(authenticate_cron_job(shared, caller, &startup)).await?,
+        None => authenticate(shared, relay, &mut visitor, &startup).await?,
+    };
     let mut facts = describe(&target, &visitor, &startup);
     drop(visitor);
     if let Some(grant) = &grant

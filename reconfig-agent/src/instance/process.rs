@@ -107,6 +107,9 @@ impl Drop for QuitOnDrop {
 pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let mut command = spawn::command(&inner.pg.bin("postgres"), &inner.user, Signal::QUIT);
     command.arg("-D").arg(&inner.paths.data);
+    // The jobs of pg_cron name no host, and so connect to the proxy of whichever node has the primary.
+    command
+        .env("PGHOST", inner.paths.sockets.with_file_name(quorate_model::tenants::extensions::CRON_SOCKETS));
     let log = ServerLog::attach(inner, &mut command)?;
     let child = spawn::spawn(command).await?;
     let pid = child.id().ok_or(InstanceError::NotRunning)?;

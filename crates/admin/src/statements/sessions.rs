@@ -60,7 +60,7 @@ const COLUMNS: &[Column] = &[
     boolean("tls", "Whether the connection is encrypted."),
     text(
         "application",
-        "The `application_name` of its login. A backend without a client here has its origin before it: `(no client)`, `(other region)` or `(pg_cron)`.",
+        "The `application_name` of its login. A backend without a client here has its origin before it: `(no client)`, `(other region)` or the type of a background worker.",
     ),
     text("node", "The node that it is connected to."),
     text("since", "Its login, in UTC."),

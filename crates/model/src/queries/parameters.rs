@@ -4,6 +4,7 @@
 //! start stays stored, and the database's fact `rolled_back.NAME` keeps it from being used.
 
 use crate::objective::FACT_PREFIX;
+use crate::release::ReplayedFeature;
 use crate::settings::{EXTENSIONS, MEMORY};
 use crate::tenants::extensions;
 use crate::{CapacityGoal, ClusterSetting, Command, Database, Facts, PartitionMap, SettingOwner};
@@ -122,9 +123,14 @@ impl PartitionMap {
             if !list.contains(library) {
                 *list += &format!("{}{library}", if list.trim().is_empty() { "" } else { "," });
             }
-            // An instance has no port for it to connect to.
             if library == "pg_cron" {
-                all.insert("cron.use_background_workers".to_owned(), value("on"));
+                if self.supports_replayed(ReplayedFeature::CronSessions) {
+                    // Without a host, jobs connect to the postmaster's PGHOST, which is the proxy's socket.
+                    all.insert("cron.host".to_owned(), value(""));
+                } else {
+                    // Instances have no TCP port, so under release 0.9 pg_cron must use background workers.
+                    all.insert("cron.use_background_workers".to_owned(), value("on"));
+                }
                 all.insert("cron.database_name".to_owned(), value(&database.name));
             }
         }

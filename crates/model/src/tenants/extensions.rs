@@ -3,6 +3,9 @@
 /// These work only if their library, which has the same name, is loaded at the start.
 pub const PRELOADED: [&str; 2] = ["pg_cron", "pgaudit"];
 
+/// The directory below `run_dir` with the proxy's socket for pg_cron. Its name is no longer than an instance's.
+pub const CRON_SOCKETS: &str = "c";
+
 /// The names in a value of the setting `extensions`.
 pub fn names(setting: &str) -> impl Iterator<Item = &str> {
     setting.split(',').filter(|name| !name.is_empty())
@@ -15,8 +18,7 @@ pub fn what_it_opens(extension: &str) -> &'static str {
             "the tenant can connect from the nodes to any address that they reach, and log in there with a password"
         }
         "pg_cron" => {
-            "the tenant's jobs run on the primary's node without passing the proxy, so the limits on sessions, statements \
-             and WAL do not hold for them, and they can commit without waiting for a second copy"
+            "the tenant's roles can schedule jobs, which log in without a password and keep the database awake"
         }
         "pgaudit" => "the tenant can write its statements, with their data, to the instance's log",
         "amcheck" | "pg_buffercache" | "pg_freespacemap" | "pg_prewarm" | "pg_visibility" | "pgstattuple" => {

@@ -339,6 +339,7 @@ impl App {
             admission,
             stop.clone(),
         )?;
+        proxy.accept_cron_jobs(&self.operator.config.run_dir);
         proxy.session_control().set_audit_trail(self.operator.audit_trail.clone());
         for (name, runtime) in proxy.runtimes() {
             plan.watchdog.watch(name, runtime.clone());

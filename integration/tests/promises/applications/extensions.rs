@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, wait, with_cluster};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -54,18 +55,42 @@ fn jobs_of_pg_cron_run_and_pgaudit_pins_no_session() {
             .run("SELECT cron.schedule('tick', '* * * * *', 'INSERT INTO ticks VALUES (current_user)')")
             .await?;
         refused(&session, "UPDATE cron.job SET username = 'quorate'", "42501").await?;
+        let weak = "SET synchronous_commit = off; CREATE TABLE waited AS SELECT current_setting('synchronous_' || 'commit') AS how";
+        session
+            .run(&format!(
+                "SELECT cron.schedule('weak', '* * * * *', reverse($${}$$))",
+                String::from_iter(weak.chars().rev())
+            ))
+            .await?;
+        only_schedulers_use_the_socket(cluster).await?;
         admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
         session.run("TRUNCATE ticks").await?;
         let ticked = async || Ok(session.value("SELECT min(who) FROM ticks").await?.ok_or(()));
         ensure!(wait::until("the job runs", Duration::from_secs(150), ticked).await? == "demo");
         session.run("SELECT cron.schedule('tick', '* * * * *', 'SELECT pg_sleep(600)')").await?;
-        let slow = [("application", "(pg_cron)"), ("statement", "pg_sleep")];
+        let slow = [("application", "pg_cron"), ("statement", "pg_sleep")];
         let job = admin.until_row("SHOW SESSIONS OF demo", &slow, Duration::from_secs(150)).await?;
+        expect(&session, "SELECT how FROM waited", "on").await?;
         admin.rows(&format!("KILL SESSION {}", job.text("session")?)).await?;
         let running = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {}", job.text("pid")?);
         expect(&session, &running, "0").await?;
         expect(&session, "SELECT cron.unschedule('tick')", "t").await
     });
+}
+
+/// Another process of the instance's own user is refused.
+async fn only_schedulers_use_the_socket(cluster: &Cluster) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let session = cluster.nodes()[0].app().session().await?;
+    let sockets = session.value("SHOW unix_socket_directories").await?.context("a directory")?;
+    let sockets = Path::new(&sockets);
+    let mut psql = tokio::process::Command::new(binaries::postgres("psql")?);
+    psql.uid(sockets.metadata()?.uid()).arg("-h").arg(sockets.with_file_name("c"));
+    let output =
+        psql.args(["-X", "-p", "5432", "-U", "demo", "-d", "app", "-c", "SELECT 1"]).output().await?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(error.contains("only the pg_cron scheduler"), "at {}: {error}", view.primary()?.node);
+    Ok(())
 }
 
 pub async fn only_the_offered_are_created(app: &Endpoint) -> anyhow::Result<()> {
