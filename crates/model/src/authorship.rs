@@ -1,5 +1,6 @@
 //! Which node may propose which command. What an operator can order, every node may, since each has an admin port.
 
+use crate::jobs::JobCommand;
 use crate::{AccessCommand, Command, DatabaseChange, NodeId};
 
 impl Command {
@@ -21,6 +22,8 @@ impl Command {
             | Command::EndOperation { .. } => {
                 (!leads).then_some("only the map's leader reconfigures databases")
             }
+            Command::Job(JobCommand::Begin { .. }) => None,
+            Command::Job(_) => (!leads).then_some("only the map's leader carries out jobs"),
             Command::Keyed { command, .. } | Command::WithEvent { command, .. } => {
                 command.objection_to(node, leads)
             }

@@ -187,6 +187,8 @@ pub enum Command {
     Geo(crate::regions::news::GeoCommand),
     /// Either all take effect, or none.
     Atomic(Vec<Command>),
+    /// Since 0.10.
+    Job(crate::jobs::JobCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -282,6 +284,8 @@ pub enum CommandResult {
     Version(u64),
     Batch(Vec<Result<CommandResult, CommandError>>),
     Node(NodeId),
+    /// A job was recorded or cancelled. Since 0.10.
+    Job(OperationId),
 }
 
 /// Why a command changed nothing. The text is safe to show to users.

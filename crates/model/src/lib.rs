@@ -16,6 +16,7 @@ pub mod event;
 mod extensible;
 pub mod facts;
 pub mod ids;
+pub mod jobs;
 mod lifecycle;
 pub mod map;
 mod nodes;

@@ -68,6 +68,7 @@ pub struct PartitionMap {
     pub grants: CopyOnWrite<BTreeMap<String, crate::Extensible<crate::access::GrantRecord>>>,
     /// The key that replaces [`Regions::key`] once every paired region accepts it.
     pub next_region_key: Option<crate::regions::RegionSecret>,
+    pub jobs: crate::jobs::JobRecords,
 }
 
 impl PartitionMap {

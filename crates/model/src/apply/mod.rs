@@ -9,6 +9,7 @@ mod fleet;
 mod geo;
 mod grants;
 mod imports;
+mod jobs;
 mod names;
 mod nodes;
 mod objectives;
@@ -60,6 +61,12 @@ impl PartitionMap {
                 self.begin_force_recover(database, candidate, now_ms)
             }
             Command::Keyed { key, command } => self.apply_keyed(key, *command),
+            Command::Job(command) => self.apply_job(command),
+            Command::CancelOperation { operation, attempt: None, because, now_ms }
+                if self.jobs.contains_key(&operation) =>
+            {
+                self.cancel_job(operation, because, now_ms)
+            }
             Command::CancelOperation { operation, attempt, because, now_ms } => {
                 self.cancel_operation(operation, attempt, because, now_ms)
             }

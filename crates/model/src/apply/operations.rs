@@ -22,6 +22,9 @@ impl PartitionMap {
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(CommandError::InvalidName(format!("a key has 1 to {MAX_KEY} bytes")));
         }
+        if let Some(job) = self.job_keyed(&key) {
+            return Err(CommandError::KeyTaken { key, operation: job.id });
+        }
         if let Some(known) = self.operation_keyed(&key) {
             if repeats(&command, known) {
                 return Ok(CommandResult::Operation { id: known.id, database: known.database });

@@ -7,6 +7,7 @@ pub mod damage;
 mod features;
 mod geo_queries;
 pub mod imports;
+mod job_queries;
 pub mod lookup;
 pub mod needs;
 pub mod parameters;

@@ -118,7 +118,8 @@ fn recorded_snapshots() {
             "api tokens",
         )
         .postcard::<BTreeMap<String, quorate_model::Extensible<quorate_model::access::GrantRecord>>>("grants")
-        .postcard::<Option<quorate_model::regions::RegionSecret>>("next region key");
+        .postcard::<Option<quorate_model::regions::RegionSecret>>("next region key")
+        .postcard::<quorate_model::jobs::JobRecords>("jobs");
     for format in legacy::FIRST..=legacy::LAST {
         records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }
