@@ -18,7 +18,7 @@ use tokio_postgres::Client;
 
 /// Raise it after any change of the functions, to have them replaced in every database. It stands in the source of
 /// [`EXTENSION_FUNCTION`], so it is gone if an earlier release has installed its own functions since.
-const EDITION: &str = "Quorate, edition 5";
+const EDITION: &str = "Quorate, edition 6";
 /// The edition of `grants.sql`, in that function's comment. Release 0.9 expects exactly this text there, so a primary of
 /// that release leaves the corrected functions in place.
 const GRANTS_EDITION: &str = "Quorate, edition 4 true";

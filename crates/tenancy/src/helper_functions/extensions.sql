@@ -21,9 +21,13 @@ DECLARE
         WITH RECURSIVE versions AS MATERIALIZED (SELECT name, requires FROM pg_available_extension_versions),
         needed (name) AS (SELECT extension COLLATE "C" UNION SELECT unnest(requires) FROM versions JOIN needed USING (name))
         SELECT name FROM needed);
+    -- A script that sets its own search path usually names public.
+    searched name[] := ARRAY['public', CASE WHEN creates THEN coalesce(fixed, place) END];
     originals pg_namespace[];
     original pg_namespace;
     stand_in oid;
+    -- The schemas that no tenant can write to while a script runs.
+    safe oid[] := ARRAY['pg_catalog'::regnamespace];
     one record;
 BEGIN
     PERFORM information_schema.quorate_check_collation(extension);
@@ -57,12 +61,18 @@ BEGIN
         RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
     END IF;
 
-    originals := ARRAY(SELECT n FROM pg_namespace n WHERE nspname <> 'pg_catalog' AND (creates AND oid = tenants
-        OR oid IN (SELECT extnamespace FROM pg_extension WHERE extname = ANY (involved))
-        OR cascades AND nspname IN (SELECT schema FROM pg_available_extension_versions WHERE name = ANY (involved))));
+    -- PostgreSQL would create these schemas, but would also take one that a tenant has created meanwhile.
+    FOR one IN SELECT DISTINCT schema FROM pg_available_extension_versions WHERE name = ANY (involved) AND schema IS NOT NULL LOOP
+        searched := searched || one.schema;
+        CONTINUE WHEN EXISTS (SELECT FROM pg_namespace WHERE nspname = one.schema);
+        EXECUTE format('CREATE SCHEMA %I', one.schema);
+    END LOOP;
+    originals := ARRAY(SELECT n FROM pg_namespace n WHERE nspname <> 'pg_catalog' AND (nspname = ANY (searched)
+        OR oid IN (SELECT extnamespace FROM pg_extension WHERE extname = ANY (involved))));
     FOREACH original IN ARRAY originals LOOP
         EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside %2$s"; CREATE SCHEMA %1$I', original.nspname, original.oid);
         stand_in := quote_ident(original.nspname)::regnamespace;
+        safe := safe || stand_in;
         UPDATE pg_extension SET extnamespace = stand_in WHERE extnamespace = original.oid AND extname = ANY (involved);
         CONTINUE WHEN NOT FOUND;
         FOR one IN SELECT attrelid::regclass AS catalog, a.attname, owners.attname AS owner_column
@@ -74,13 +84,32 @@ BEGIN
                 one.catalog, one.attname, one.owner_column) USING stand_in, original.oid;
         END LOOP;
     END LOOP;
-    EXECUTE format(CASE WHEN creates IS NOT TRUE THEN 'ALTER EXTENSION %I UPDATE' WHEN is_direct THEN 'CREATE EXTENSION %I'
-        ELSE 'CREATE EXTENSION %I SCHEMA %I %s' END, extension, place, CASE WHEN cascades THEN 'CASCADE' END);
-    -- A required extension that is newer than the transaction's snapshot has had no stand-in.
-    IF EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_extension'::regclass AND refclassid = classid
-            AND refobjid NOT IN (SELECT oid FROM pg_extension)) THEN
-        RAISE serialization_failure USING MESSAGE = 'a required extension was created during this transaction';
+    IF EXISTS (SELECT FROM unnest(searched[2:]) name
+            WHERE name IS NOT NULL AND (to_regnamespace(quote_ident(name)) = ANY (safe)) IS NOT TRUE) THEN
+        RAISE serialization_failure USING MESSAGE = 'the extension''s schema was changed during this transaction';
     END IF;
+    -- Required extensions are created one by one, because CASCADE would also take one that a tenant has created meanwhile.
+    FOR one IN
+        WITH RECURSIVE versions AS MATERIALIZED (SELECT v.name, requires, schema
+            FROM pg_available_extension_versions v JOIN pg_available_extensions e ON (e.name, default_version) = (v.name, v.version)),
+        needed (name, depth) AS (SELECT extension COLLATE "C", 0
+            UNION SELECT unnest(requires), depth + 1 FROM versions JOIN needed USING (name) WHERE depth < 16)
+        SELECT name, schema FROM needed LEFT JOIN versions USING (name)
+        WHERE creates AND depth > 0 AND NOT EXISTS (SELECT FROM pg_extension WHERE extname = name AND extnamespace = ANY (safe))
+        GROUP BY name, schema ORDER BY max(depth) DESC, name
+    LOOP
+        BEGIN
+            EXECUTE format('CREATE EXTENSION %I SCHEMA %I', one.name, coalesce(one.schema, place));
+        EXCEPTION WHEN duplicate_object OR unique_violation THEN
+            RAISE serialization_failure USING MESSAGE = 'a required extension was created during this transaction';
+        END;
+        IF is_direct OR cascades IS NOT TRUE THEN
+            RAISE undefined_object USING MESSAGE = format('required extension "%s" is not installed', one.name),
+                HINT = 'Create it first.';
+        END IF;
+        RAISE NOTICE 'installing required extension "%"', one.name;
+    END LOOP;
+    EXECUTE format(CASE WHEN creates THEN 'CREATE EXTENSION %I SCHEMA %I' ELSE 'ALTER EXTENSION %I UPDATE' END, extension, place);
     FOREACH original IN ARRAY originals LOOP
         stand_in := quote_ident(original.nspname)::regnamespace;
         FOR one IN SELECT attrelid::regclass AS catalog, attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
