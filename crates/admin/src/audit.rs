@@ -10,6 +10,7 @@ use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
 use quorate_model::access::{AuditOutcome, AuditRecord, MAX_AUDIT_RECORDS};
 use quorate_model::{AccessCommand, Command, OperationId, SqlError};
 use quorate_proxy::sql::secrets::HIDDEN;
+use quorate_tasks::spawn_once_on;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -100,8 +101,8 @@ impl AuditLog {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };
-        // There is none while the daemon ends.
-        Some(tokio::runtime::Handle::try_current().ok()?.spawn(recording))
+        // There is no runtime while the daemon ends.
+        Some(spawn_once_on("admin.record_order", &tokio::runtime::Handle::try_current().ok()?, recording))
     }
 }
 

@@ -1,15 +1,19 @@
 //! Sends the keepers what they lack. Other nodes' segments are passed on too, so the trail outlasts all its first nodes.
 
-use crate::policy::{AuditExtent, AuditIndex, AuditSegment};
+use crate::policy::{AuditExtent, AuditIndex, AuditLimits, AuditSegment};
 use crate::service::{ExtendSegment, OfferSegments};
 use crate::state::{AuditState, RETRY_PAUSE, UPKEEP_PERIOD};
 use quorate_model::NodeId;
+use quorate_tasks::{KeyedTasks, NextRun, Task, TaskFuture, TaskResult, progress, waiting};
+use quorate_transport::CallError;
 use quorate_transport::TypedCalls;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// The calls share their connection with those of failovers, so they are kept small.
@@ -18,52 +22,105 @@ const MAX_OFFERED: usize = 4_096;
 /// A busy map is examined no more often than this.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
-/// Keeps one task for each keeper, until it is dropped.
-pub async fn run(state: Arc<AuditState>) {
-    let mut changes = state.parts.map_changes.clone();
-    loop {
+/// Keeps one task for each keeper.
+pub fn task(state: Arc<AuditState>, stop: &CancellationToken) -> TaskFuture {
+    Task::new("audit.follow_keepers")
+        .on_change("map", state.parts.map_changes.clone())
+        .min_pause(MAP_PAUSE)
+        .until(stop)
+        .repeat((state, Copiers::default()), |(state, copiers)| {
+            Box::pin(async move {
+                copiers.follow(state);
+                Ok(NextRun::OnTrigger)
+            })
+        })
+}
+
+#[derive(Default)]
+struct Copiers {
+    started_for: Option<(BTreeSet<NodeId>, AuditLimits)>,
+    tasks: KeyedTasks<NodeId>,
+}
+
+impl Copiers {
+    fn follow(&mut self, state: &Arc<AuditState>) {
         let keepers = state.other_keepers();
-        let limits = state.limits();
-        let _tasks = JoinSet::from_iter(keepers.iter().map(|keeper| supply(state.clone(), *keeper)));
-        while state.other_keepers() == keepers && state.limits() == limits {
-            sleep(MAP_PAUSE).await;
-            if changes.changed().await.is_err() {
-                return;
-            }
+        let wanted = Some((keepers.clone(), state.limits()));
+        if self.started_for != wanted {
+            // A keeper may now accept what it has declined, so all tasks begin anew.
+            self.tasks = KeyedTasks::default();
+            self.tasks.sync(keepers, |keeper| Copier::task(state.clone(), *keeper));
+            self.started_for = wanted;
+            state.has_work.notify_one();
         }
-        state.has_work.notify_one();
     }
 }
 
-async fn supply(state: Arc<AuditState>, keeper: NodeId) {
-    let mut progress = state.progress.subscribe();
-    let mut losses = state.parts.peers.on_lost();
-    let mut settled = AuditIndex::new();
-    let mut upkeep_at = Instant::now() + UPKEEP_PERIOD;
-    loop {
-        let written = progress.borrow().written;
-        let copied = copy_all(&state, keeper, &mut settled).await;
-        state.progress.send_modify(|now| {
+struct Copier {
+    state: Arc<AuditState>,
+    keeper: NodeId,
+    losses: broadcast::Receiver<NodeId>,
+    settled: AuditIndex,
+    upkeep_at: Instant,
+    /// The last record that the previous run has offered, and whether it arrived.
+    offered: Option<(u64, bool)>,
+}
+
+impl Copier {
+    fn task(state: Arc<AuditState>, keeper: NodeId) -> TaskFuture {
+        let copier = Copier {
+            losses: state.parts.peers.on_lost(),
+            state,
+            keeper,
+            settled: AuditIndex::new(),
+            upkeep_at: Instant::now() + UPKEEP_PERIOD,
+            offered: None,
+        };
+        Task::new("audit.copy")
+            .subject(keeper)
+            .woken_by("record")
+            .woken_by("lost node")
+            .repeat(copier, |copier| Box::pin(copier.run()))
+    }
+
+    async fn run(&mut self) -> TaskResult {
+        if let Some((written, has_arrived)) = self.offered.take() {
+            let reason = if has_arrived { "a record" } else { "the keeper" };
+            waiting(reason, self.until_due(written, has_arrived)).await;
+        }
+        let written = self.state.progress.borrow().written;
+        let copied = copy_all(&self.state, self.keeper, &mut self.settled).await;
+        self.state.progress.send_modify(|now| {
             if copied.is_ok() {
                 now.copied = now.copied.max(written);
             } else {
-                now.failed.insert(keeper, written);
+                now.failed.insert(self.keeper, written);
             }
         });
         if let Err(error) = &copied {
-            tracing::debug!(%keeper, %error, "the audit trail was not copied");
+            // A keeper that is down or cannot write is reported as that node's problem.
+            if !error.get_ref().is_some_and(|cause| cause.is::<CallError>()) {
+                return Err(error.into());
+            }
+            tracing::debug!(keeper = %self.keeper, %error, "the audit trail was not copied");
         }
+        self.offered = Some((written, copied.is_ok()));
+        Ok(NextRun::Within(Duration::ZERO))
+    }
+
+    async fn until_due(&mut self, written: u64, has_arrived: bool) {
+        let mut progress = self.state.progress.subscribe();
         tokio::select! {
             _ = async { progress.wait_for(|now| now.written > written).await.is_ok() } => {}
-            () = sleep(RETRY_PAUSE), if copied.is_err() => {}
-            () = sleep_until(upkeep_at) => {
-                upkeep_at = Instant::now() + UPKEEP_PERIOD;
-                settled.clear();
+            () = sleep(RETRY_PAUSE), if !has_arrived => {}
+            () = sleep_until(self.upkeep_at) => {
+                self.upkeep_at = Instant::now() + UPKEEP_PERIOD;
+                self.settled.clear();
             }
             // A lost keeper may return with an empty disk. Another lost node may have reached only this one.
-            lost = losses.recv(), if copied.is_ok() => {
-                if lost.unwrap_or(keeper) == keeper {
-                    settled.clear();
+            lost = self.losses.recv(), if has_arrived => {
+                if lost.unwrap_or(self.keeper) == self.keeper {
+                    self.settled.clear();
                 }
             }
         }
@@ -103,6 +160,7 @@ async fn copy_segment(
             return Err(io::Error::other("the keeper has lost the beginning of a segment"));
         }
         offset = held;
+        progress();
     }
     Ok(())
 }

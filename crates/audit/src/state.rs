@@ -7,6 +7,7 @@ use crate::store::AuditStore;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::{NodeId, PartitionMap};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +15,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// Repeated events are counted for this long.
 const COUNTING_PERIOD: Duration = Duration::from_secs(60);
@@ -48,7 +50,7 @@ pub struct AuditState {
     pub parts: AuditParts,
     pub queue: Mutex<AuditQueue>,
     pub progress: watch::Sender<AuditProgress>,
-    pub has_work: Notify,
+    pub has_work: Arc<Notify>,
     /// A record that lacked its copy when it was queued, and that time.
     awaited: Mutex<(u64, Instant)>,
     /// Opened at its first use, so that a failing disk does not keep the daemon from starting.
@@ -61,7 +63,7 @@ impl AuditState {
             queue: Mutex::new(AuditQueue::new(parts.node_name.clone(), rand::random())),
             parts,
             progress: watch::Sender::new(AuditProgress::default()),
-            has_work: Notify::new(),
+            has_work: Arc::default(),
             awaited: Mutex::new((0, Instant::now())),
             store: Mutex::new(None),
         }
@@ -134,33 +136,34 @@ impl AuditState {
         });
     }
 
-    /// Runs until it is dropped.
-    pub async fn write(self: Arc<Self>) {
-        let mut period_end = None;
-        loop {
-            if period_end.take_if(|end: &mut Instant| *end <= Instant::now()).is_some() {
-                self.enqueue(|queue| queue.end_period(unix_ms()));
-            }
-            let state = self.clone();
-            let written = self.with_store(move |store| state.write_waiting(store)).await;
-            self.note_write(written.as_ref().err());
-            let Ok(number) = written else {
-                sleep(RETRY_PAUSE).await;
-                continue;
-            };
-            let is_alone = self.other_keepers().is_empty();
-            self.progress.send_modify(|progress| {
-                progress.written = number;
-                if is_alone {
-                    progress.copied = number;
-                }
-            });
-            if self.queue.lock().is_counting() {
-                period_end.get_or_insert(Instant::now() + COUNTING_PERIOD);
-            }
-            let wake_at = period_end.unwrap_or(Instant::now() + UPKEEP_PERIOD);
-            let _ = timeout_at(wake_at, self.has_work.notified()).await;
+    pub fn writer(self: Arc<Self>, stop: &CancellationToken) -> TaskFuture {
+        Task::new("audit.write")
+            .on_notify("record", self.has_work.clone())
+            .every(UPKEEP_PERIOD)
+            .backoff(Backoff::new(RETRY_PAUSE, RETRY_PAUSE))
+            .until(stop)
+            .repeat((self, None), |(state, period_end)| Box::pin(state.write(period_end)))
+    }
+
+    async fn write(self: &Arc<Self>, period_end: &mut Option<Instant>) -> TaskResult {
+        if period_end.take_if(|end: &mut Instant| *end <= Instant::now()).is_some() {
+            self.enqueue(|queue| queue.end_period(unix_ms()));
         }
+        let state = self.clone();
+        let written = self.with_store(move |store| state.write_waiting(store)).await;
+        self.note_write(written.as_ref().err());
+        let number = written?;
+        let is_alone = self.other_keepers().is_empty();
+        self.progress.send_modify(|progress| {
+            progress.written = number;
+            if is_alone {
+                progress.copied = number;
+            }
+        });
+        if self.queue.lock().is_counting() {
+            period_end.get_or_insert(Instant::now() + COUNTING_PERIOD);
+        }
+        Ok(period_end.map_or(NextRun::OnTrigger, |end| NextRun::Within(end - Instant::now())))
     }
 
     /// Returns the number up to which all records are on the disk.

@@ -39,8 +39,8 @@ impl AuditTrail {
     pub fn start(parts: AuditParts, stop: &CancellationToken) -> AuditTrail {
         let state = Arc::new(AuditState::new(parts));
         state.parts.peers.serve_requests(AuditService(state.clone()));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(state.clone().write()));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(copier::run(state.clone())));
+        state.clone().writer(stop).spawn();
+        copier::task(state.clone(), stop).spawn();
         AuditTrail(state)
     }
 

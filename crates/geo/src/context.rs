@@ -15,6 +15,7 @@ use quorate_pg_files::wal::Segments;
 use quorate_proxy::{ServerAgent, SessionControl};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
+use quorate_tasks::spawn_once;
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ impl GeoNode {
     /// `step` names its failpoints. It has a task of its own, because its effect may end the caller's.
     pub async fn propose(&self, step: &'static str, command: GeoCommand) -> Result<(), MapError> {
         let link = self.link.clone();
-        let proposal = tokio::spawn(async move {
+        let proposal = spawn_once("geo.propose", async move {
             failpoint::hit("geo", "before", step);
             link.propose(Command::Geo(command)).await.inspect(|()| failpoint::hit("geo", "after", step))
         });

@@ -13,12 +13,14 @@ use quorate_fleet::Layout;
 use quorate_model::regions::news::{GeoCommand, HeardNews, RegionNews, ServerNews};
 use quorate_model::regions::ownership::RegionRole;
 use quorate_model::{Command, Extensible, Lsn, PartitionMap, ServerId};
+use quorate_partition_map::MapError;
+use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::CancellationToken;
 
 /// How long a request for news waits for some.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
@@ -37,39 +39,49 @@ enum LeaderTask {
     Switch(ServerId, u64),
 }
 
-/// Runs until it is dropped.
-pub async fn run(node: Arc<GeoNode>) {
-    let (mut watch, mut leadership, mut tasks) =
-        (node.link.map.watch(), node.link.map.leadership(), BTreeMap::new());
-    loop {
-        let (map, leads) = (watch.borrow_and_update().clone(), leadership.borrow_and_update().is_me);
-        let regions =
-            map.regions.peers().flat_map(|(name, _)| [LeaderTask::Greet, LeaderTask::Listen(name.clone())]);
-        let switches = map.geo_servers().filter(|(_, geo)| geo.is_draining());
-        let all = regions.chain(switches.map(|(server, geo)| LeaderTask::Switch(server.id, geo.since_ms)));
-        let wanted = BTreeSet::from_iter(all.filter(|_| leads));
-        tasks.retain(|task, _| wanted.contains(task));
-        for task in wanted {
-            tasks.entry(task).or_insert_with_key(|task| {
-                AbortOnDropHandle::new(match task {
-                    LeaderTask::Greet => tokio::spawn(greet(node.clone())),
-                    LeaderTask::Listen(region) => tokio::spawn(listen(node.clone(), region.clone())),
-                    LeaderTask::Switch(server, _) => tokio::spawn(switch(node.clone(), *server)),
+impl LeaderTask {
+    fn start(&self, node: Arc<GeoNode>) -> TaskFuture {
+        let task = |name| Task::new(name).backoff(Backoff::new(RETRY_PAUSE, NEWS_WAIT));
+        match self {
+            LeaderTask::Greet => {
+                task("geo.greet").first_run_after(GREET_EVERY).every(GREET_EVERY).repeat(node, |node| {
+                    Box::pin(async move {
+                        node.link.probe().await;
+                        Ok(NextRun::OnTrigger)
+                    })
                 })
-            });
-        }
-        tokio::select! {
-            changed = watch.changed() => if changed.is_err() { return },
-            changed = leadership.changed() => if changed.is_err() { return },
+            }
+            LeaderTask::Listen(region) => {
+                task("geo.listen").subject(region).woken_by("the other region").repeat(
+                    RegionListener { node, region: region.clone(), seen: 0, has_failed: false },
+                    |listener| Box::pin(listener.run()),
+                )
+            }
+            LeaderTask::Switch(server, _) => task("geo.switch").subject(server).every(RETRY_PAUSE).repeat(
+                RegionSwitch { node, server: *server, is_checked: false, objection: None },
+                |switch| Box::pin(switch.run()),
+            ),
         }
     }
 }
 
-async fn greet(node: Arc<GeoNode>) {
-    loop {
-        sleep(GREET_EVERY).await;
-        node.link.probe().await;
-    }
+pub fn task(node: Arc<GeoNode>, stop: &CancellationToken) -> TaskFuture {
+    Task::new("geo.lead")
+        .on_change("map", node.link.map.watch())
+        .on_change("leadership", node.link.map.leadership())
+        .until(stop)
+        .repeat((node, KeyedTasks::default()), |(node, tasks)| Box::pin(lead(node, tasks)))
+}
+
+async fn lead(node: &Arc<GeoNode>, tasks: &mut KeyedTasks<LeaderTask>) -> TaskResult {
+    let map = node.link.map.watch().borrow().clone();
+    let leads = node.link.map.leadership().borrow().is_me;
+    let regions =
+        map.regions.peers().flat_map(|(name, _)| [LeaderTask::Greet, LeaderTask::Listen(name.clone())]);
+    let switches = map.geo_servers().filter(|(_, geo)| geo.is_draining());
+    let all = regions.chain(switches.map(|(server, geo)| LeaderTask::Switch(server.id, geo.since_ms)));
+    tasks.sync(all.filter(|_| leads), |task| task.start(node.clone()));
+    Ok(NextRun::OnTrigger)
 }
 
 /// Only the sender compares two, so it need not be the same in every release.
@@ -126,26 +138,44 @@ pub async fn answer(
     }
 }
 
-async fn listen(node: Arc<GeoNode>, region: String) {
-    let (mut seen, mut has_failed) = (0, false);
-    loop {
-        let heard = hear(&node, &region, seen).await;
-        match &heard {
-            Err(why) if !has_failed && !node.map().regions.servers.is_empty() => {
-                tracing::warn!(region, why, "no news of a region")
+struct RegionListener {
+    node: Arc<GeoNode>,
+    region: String,
+    seen: u64,
+    has_failed: bool,
+}
+
+enum ListenFailure {
+    /// The status reports this as the state of the region.
+    Region(CallFailure),
+    Map(MapError),
+}
+
+impl RegionListener {
+    async fn run(&mut self) -> TaskResult {
+        let region = self.region.as_str();
+        match hear(&self.node, region, std::mem::take(&mut self.seen)).await {
+            Ok(digest) => {
+                if std::mem::take(&mut self.has_failed) {
+                    tracing::info!(region, "the region answers");
+                }
+                self.seen = digest;
+                Ok(NextRun::Within(Duration::ZERO))
             }
-            Ok(_) if has_failed => tracing::info!(region, "the region answers"),
-            _ => {}
-        }
-        (has_failed, seen) = (heard.is_err(), heard.unwrap_or(0));
-        if has_failed {
-            sleep(RETRY_PAUSE).await;
+            Err(ListenFailure::Region(why)) => {
+                if !self.has_failed && !self.node.map().regions.servers.is_empty() {
+                    tracing::warn!(region, why = why.to_string(), "no news of a region");
+                }
+                self.has_failed = true;
+                Ok(NextRun::Within(RETRY_PAUSE))
+            }
+            Err(ListenFailure::Map(error)) => error.retry_within(RETRY_PAUSE),
         }
     }
 }
 
 /// Returns the digest of news that need nothing more, or 0.
-async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, String> {
+async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, ListenFailure> {
     let before = node.map();
     let revision = before.regions.all.get(region).map_or(0, |region| region.0.revision);
     let complete = before
@@ -153,15 +183,11 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Strin
         .filter(|(_, geo)| geo.region == region && geo.follows() && geo.trouble.is_none());
     let request =
         RegionRequest::News { seen, known: complete.map(|(_, geo)| (geo.key.clone(), geo.digest)).collect() };
-    let (digest, news) = match node
-        .link
-        .call(region, &request, NEWS_WAIT + QUICK)
-        .await
-        .map_err(|failure| failure.to_string())?
-    {
-        (RegionResponse::News { digest, news }, _) => (digest, news),
-        _ => return Err(CallFailure::unexpected().to_string()),
-    };
+    let (digest, news) =
+        match node.link.call(region, &request, NEWS_WAIT + QUICK).await.map_err(ListenFailure::Region)? {
+            (RegionResponse::News { digest, news }, _) => (digest, news),
+            _ => return Err(ListenFailure::Region(CallFailure::unexpected())),
+        };
     // This region's own record may have changed, and then the same news mean something else.
     let unless_changed =
         |map: &PartitionMap| if map.regions.servers == before.regions.servers { digest } else { 0 };
@@ -182,6 +208,7 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Strin
     // Clients wait for those, and placing takes time.
     let is_urgent = servers.iter().any(|theirs| map.is_ownership_news(region, theirs));
     for theirs in servers {
+        progress();
         let is_placed = !is_urgent && place_new(node, &map, &theirs, &mut heard).await;
         if is_placed || map.is_news(region, &theirs) {
             step = find_holders(node, &map, &theirs, &mut heard).await.unwrap_or(step);
@@ -199,9 +226,7 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Strin
         return Ok(unless_changed(&map));
     }
     heard.now_ms = unix_ms();
-    node.propose(step, GeoCommand::Hear(Box::new(Extensible(heard))))
-        .await
-        .map_err(|error| error.to_string())?;
+    node.propose(step, GeoCommand::Hear(Box::new(Extensible(heard)))).await.map_err(ListenFailure::Map)?;
     let is_stuck = node.map().regions.servers == map.regions.servers
         && node.map().databases.len() == map.databases.len();
     Ok(if is_stuck { digest } else { 0 })
@@ -306,28 +331,45 @@ pub fn news_of_server(map: &PartitionMap, server: ServerId) -> Option<(String, S
 }
 
 /// Makes the offer only if the follower can take it, because from then on the server waits for the follower's word.
-async fn switch(node: Arc<GeoNode>, server: ServerId) {
-    let mut watch = node.link.map.watch();
-    let stopped =
-        async { watch.wait_for(|map| map.handover_ends(server).is_some()).await.ok().map(|map| map.clone()) };
-    let map = timeout(DRAIN_LIMIT, stopped).await.ok().flatten();
-    let objection = match map.and_then(|map| news_of_server(&map, server).zip(map.handover_ends(server))) {
-        None => Some(format!("its databases did not stop within {} s", DRAIN_LIMIT.as_secs())),
-        Some(((region, news), ends)) => {
-            let ends = ends.into_iter().map(|(id, end)| (id, end.lsn)).collect();
-            let problems = ask_problems(&node, &region, (news, BTreeMap::new()), Some(ends)).await;
-            problems.map_or_else(|failure| Some(failure.to_string()), |all| all.into_iter().next())
+struct RegionSwitch {
+    node: Arc<GeoNode>,
+    server: ServerId,
+    is_checked: bool,
+    objection: Option<String>,
+}
+
+impl RegionSwitch {
+    /// Repeats its proposal until the map's change cancels the task.
+    async fn run(&mut self) -> TaskResult {
+        let node = &self.node;
+        let server = self.server;
+        if !self.is_checked {
+            self.objection = find_objection(node, server).await;
+            self.is_checked = true;
         }
-    };
-    // This task ends with the step.
-    loop {
-        let (coordinator, now_ms) = (node.link.node, unix_ms());
-        let _ = match objection.clone() {
+        let coordinator = node.link.node;
+        let now_ms = unix_ms();
+        let proposed = match self.objection.clone() {
             None => node.propose("offer", GeoCommand::Offer { server, now_ms }).await,
             Some(why) => {
                 node.propose("cancel", GeoCommand::Cancel { server, why, coordinator, now_ms }).await
             }
         };
-        sleep(RETRY_PAUSE).await;
+        proposed.map_or_else(|error| error.retry_within(RETRY_PAUSE), |()| Ok(NextRun::OnTrigger))
+    }
+}
+
+async fn find_objection(node: &GeoNode, server: ServerId) -> Option<String> {
+    let mut watch = node.link.map.watch();
+    let stopped =
+        async { watch.wait_for(|map| map.handover_ends(server).is_some()).await.ok().map(|map| map.clone()) };
+    let map = timeout(DRAIN_LIMIT, stopped).await.ok().flatten();
+    match map.and_then(|map| news_of_server(&map, server).zip(map.handover_ends(server))) {
+        None => Some(format!("its databases did not stop within {} s", DRAIN_LIMIT.as_secs())),
+        Some(((region, news), ends)) => {
+            let ends = ends.into_iter().map(|(id, end)| (id, end.lsn)).collect();
+            let problems = ask_problems(node, &region, (news, BTreeMap::new()), Some(ends)).await;
+            problems.map_or_else(|failure| Some(failure.to_string()), |all| all.into_iter().next())
+        }
     }
 }

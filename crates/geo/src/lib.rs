@@ -58,8 +58,8 @@ impl Geo {
         let forwarder = Arc::new(sessions::SessionForwarder(node.clone()));
         sessions.set_other_region(forwarder.clone());
         sessions.set_server_agent(forwarder);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(outage::run(node.clone())));
+        outage::task(node.clone(), stop).spawn();
         tokio::spawn(stop.clone().run_until_cancelled_owned(rotation::follow(node.clone())));
-        node.runtime.spawn(stop.clone().run_until_cancelled_owned(exchange::run(node.clone())));
+        exchange::task(node.clone(), stop).spawn_on(&node.runtime);
     }
 }

@@ -9,27 +9,30 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_clock::{boot_now, unix_ms};
 use quorate_model::regions::news::GeoCommand;
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, waiting};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 /// Longer than the map needs for a new leader, and shorter than an operator needs for a failover.
 const OUTAGE: Duration = Duration::from_secs(6);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs until it is dropped.
-pub async fn run(node: Arc<GeoNode>) {
+pub fn task(node: Arc<GeoNode>, stop: &CancellationToken) -> TaskFuture {
+    Task::new("geo.detect_outage").every(CHECK_EVERY).until(stop).repeat(node, |node| Box::pin(check(node)))
+}
+
+async fn check(node: &GeoNode) -> TaskResult {
     let mut watch = node.link.map.watch();
-    while watch.wait_for(|map| !map.regions.all.is_empty()).await.is_ok() {
-        let asked = boot_now();
-        let is_confirmed = confirm(&node).await;
-        if is_confirmed {
-            node.parts.agent.confirm_region(asked + OUTAGE.as_nanos() as u64);
-        }
-        node.forget(&node.map());
-        sleep(if is_confirmed { CHECK_EVERY } else { RETRY_PAUSE }).await;
+    waiting("a region", watch.wait_for(|map| !map.regions.all.is_empty())).await.map(drop)?;
+    let asked = boot_now();
+    let is_confirmed = confirm(node).await;
+    if is_confirmed {
+        node.parts.agent.confirm_region(asked + OUTAGE.as_nanos() as u64);
     }
+    node.forget(&node.map());
+    Ok(if is_confirmed { NextRun::OnTrigger } else { NextRun::Within(RETRY_PAUSE) })
 }
 
 async fn confirm(node: &GeoNode) -> bool {

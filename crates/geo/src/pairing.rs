@@ -10,6 +10,7 @@ use quorate_model::regions::{Invitation, MAX_REGION_ADDRESSES, RegionCommand, Re
 use quorate_model::roster::Fingerprint;
 use quorate_model::{Command, Extensible, SqlError};
 use quorate_partition_map::MapError;
+use quorate_tasks::spawn_once;
 use quorate_transport::region::RegionKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -175,7 +176,7 @@ impl RegionLink {
     fn learn_addresses(&self, peer: &RegionPeer, addresses: Vec<String>) {
         if peer.addresses != addresses {
             let (map, command) = (self.map.clone(), RegionCommand::SetAddresses { key: peer.key, addresses });
-            tokio::spawn(async move { map.propose(Command::Region(command)).await });
+            spawn_once("geo.record_addresses", async move { map.propose(Command::Region(command)).await });
         }
     }
 

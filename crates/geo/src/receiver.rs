@@ -24,6 +24,7 @@ use quorate_model::usage::UsageCounter;
 use quorate_model::{Lsn, NodeId, Timeline};
 use quorate_reconfig_agent::instance::{Instance, LogIdentity, PostmasterState};
 use quorate_reconfig_agent::tunnel::{TunnelHandshake, TunnelReply};
+use quorate_tasks::spawn_once_on;
 use quorate_transport::{PeerStream, StreamHandler, decode, encode, write_frame};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,12 @@ impl StreamHandler for FollowHandler {
             Standby::new(stream).serve(&feed).await.ok()
         };
         // The tunnel tries again.
-        let _ = tokio_util::task::AbortOnDropHandle::new(self.0.runtime.spawn(serve)).await;
+        let _ = tokio_util::task::AbortOnDropHandle::new(spawn_once_on(
+            "geo.feed_replica",
+            &self.0.runtime,
+            serve,
+        ))
+        .await;
     }
 }
 

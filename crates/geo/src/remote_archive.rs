@@ -20,11 +20,12 @@ use quorate_archive::store::{ArchiveStore, ListedFile, StoreReader};
 use quorate_model::backups::settings::NONE;
 use quorate_model::{CopyProgress, Database, DatabaseId, PartitionMap, ServerId, SettingOwner, settings};
 use quorate_reconfig_agent::instance::{Instance, RegionSeeder};
+use quorate_tasks::{Backoff, spawn_once_on};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// For the owner's store to give a pack, or the listing of weeks of WAL.
@@ -32,7 +33,7 @@ const OBJECT_LIMIT: Duration = Duration::from_secs(600);
 /// A seed of hours must not begin again for a cut of minutes.
 const SEED_PATIENCE: Duration = Duration::from_secs(1_800);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 /// The databases on the disk keep this share of it.
 pub const RESERVE_PERCENT: u64 = 3;
 
@@ -211,7 +212,7 @@ impl RegionSeeder for ArchiveSeeder {
         let (node, instance, data, progress) =
             (self.0.clone(), instance.clone(), data.to_owned(), progress.clone());
         let seed = async move {
-            let mut pause = FIRST_PAUSE;
+            let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).seeded(instance.replica());
             loop {
                 let map = node.map();
                 // The agent stops this when it sees the same.
@@ -233,11 +234,12 @@ impl RegionSeeder for ArchiveSeeder {
                         Err(_) => {}
                     }
                 }
-                sleep(pause).await;
-                pause = (pause * 5 / 4).min(LONGEST_PAUSE);
+                backoff.wait().await;
             }
         };
-        AbortOnDropHandle::new(self.0.runtime.spawn(seed)).await.map_err(|error| error.to_string())?
+        AbortOnDropHandle::new(spawn_once_on("geo.seed", &self.0.runtime, seed))
+            .await
+            .map_err(|error| error.to_string())?
     }
 }
 

@@ -17,6 +17,7 @@ use quorate_model::roster::Fingerprint;
 use quorate_model::{Database, NodeId, PartitionMap, Release, ServerId, SqlError};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::ServerAnswer;
+use quorate_tasks::spawn_once_on;
 use quorate_transport::certificate::fingerprint;
 use quorate_transport::region::{RegionHandler, RegionKey};
 use quorate_transport::{PeerStream, Peers, StreamHandler, StreamKind, read_frame};
@@ -185,9 +186,11 @@ impl RegionService {
         match request {
             RegionRequest::Pair { .. } | RegionRequest::Hello(_) => Err(unknown()),
             RegionRequest::News { seen, known } => {
-                let (runtime, node) = (node.runtime.clone(), node.clone());
-                let answer =
-                    runtime.spawn(async move { exchange::answer(&node, &region, seen, &known).await });
+                let runtime = node.runtime.clone();
+                let node = node.clone();
+                let answer = spawn_once_on("geo.answer", &runtime, async move {
+                    exchange::answer(&node, &region, seen, &known).await
+                });
                 plain(answer.await.map_err(|error| Unavailable(error.to_string()))?)
             }
             RegionRequest::Keys { current, next } => match caller {

@@ -12,7 +12,7 @@ use quorate_throttle::{Level, Resource, Terms, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// Another node's verdict lapses unless it is repeated, so a lost node throttles nobody.
@@ -21,9 +21,10 @@ const REMOTE_LIFETIME: Duration = Duration::from_secs(5);
 /// Tell a replica's watcher of a new limit or mode.
 #[derive(Default)]
 pub struct WatchSignals {
-    pub backends: Notify,
+    pub backends: Arc<Notify>,
+    pub size: Arc<Notify>,
     /// Only what is written after this watch has seen an objective is charged.
-    pub log: Notify,
+    pub log: Arc<Notify>,
 }
 
 struct Entry {
@@ -57,6 +58,8 @@ pub struct Board {
     pub config: ThrottleConfig,
     pub millicores: u64,
     pub gates: Arc<Gates>,
+    /// Changes with the attention or the condition.
+    pub ruling_changes: watch::Sender<()>,
     state: Mutex<State>,
 }
 
@@ -83,7 +86,14 @@ pub struct TenantView {
 
 impl Board {
     pub fn new(node: NodeId, config: &ThrottleConfig, millicores: u64, gates: &Arc<Gates>) -> Board {
-        Board { node, config: config.clone(), millicores, gates: Arc::clone(gates), state: Mutex::default() }
+        Board {
+            node,
+            config: config.clone(),
+            millicores,
+            gates: Arc::clone(gates),
+            ruling_changes: watch::Sender::default(),
+            state: Mutex::default(),
+        }
     }
 
     /// Changes the state, then tells the gates of these databases, or of all.
@@ -113,6 +123,7 @@ impl Board {
             if entry.gate.allowance.set(terms) {
                 entry.gate.wake_sessions();
                 entry.changed.backends.notify_one();
+                entry.changed.size.notify_one();
                 entry.changed.log.notify_one();
             }
         }
@@ -149,8 +160,12 @@ impl Board {
                     .map(|(_, verdict)| Verdict { node: state.node_name.clone(), ..verdict.clone() })
                     .collect();
             }
-            (state.attention, state.pressures, state.condition) =
-                (ruling.attention, ruling.pressures, ruling.condition);
+            if state.attention != ruling.attention || state.condition != ruling.condition {
+                self.ruling_changes.send_replace(());
+            }
+            state.attention = ruling.attention;
+            state.pressures = ruling.pressures;
+            state.condition = ruling.condition;
         });
     }
 

@@ -7,6 +7,7 @@ use super::records::Condition;
 use super::siblings::UseReport;
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, Extensible, NodeId, PartitionMap};
+use quorate_tasks::spawn_once;
 use quorate_throttle::{Mode, Resource, Verdict};
 use quorate_transport::{
     BareReply, PeerProtocol, Peers, Protocol, Replied, RequestHandler, RpcError, Service, TypedCalls,
@@ -128,7 +129,9 @@ pub async fn record_usage(peers: &Peers, map: &PartitionMap, deadline: Duration)
 /// Waits for no answer, because reports are repeated.
 pub(super) fn send_use(peers: &Arc<Peers>, node: NodeId, report: UseReport) {
     let peers = Arc::clone(peers);
-    tokio::spawn(async move { peers.ask(node, PostUse(Extensible(report)), SEND_DEADLINE).await });
+    spawn_once("governor.send_use", async move {
+        peers.ask(node, PostUse(Extensible(report)), SEND_DEADLINE).await
+    });
 }
 
 pub(super) struct VerdictSender {
@@ -159,7 +162,9 @@ impl VerdictSender {
         for (node, verdicts) in all {
             self.told.extend((!verdicts.is_empty()).then_some(node));
             let peers = Arc::clone(&self.peers);
-            tokio::spawn(async move { peers.ask(node, PostVerdicts(verdicts), SEND_DEADLINE).await });
+            spawn_once("governor.send_verdicts", async move {
+                peers.ask(node, PostVerdicts(verdicts), SEND_DEADLINE).await
+            });
         }
     }
 }

@@ -4,11 +4,14 @@ use super::board::{Board, TenantView};
 use metrics::{counter, gauge};
 use quorate_clock::unix_ms;
 use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind};
-use quorate_partition_map::MapHandle;
+use quorate_partition_map::{MapError, MapHandle};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, spawn_once};
 use quorate_throttle::{Level, Mode, Resource, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 /// Incidents that this node began: a database reached a limit, or was throttled. `mode` is as in `SHOW THROTTLE`.
 const THROTTLED: &str = "quorate_throttled_total";
@@ -27,20 +30,33 @@ const PACE: Duration = Duration::from_millis(500);
 /// Events of one round. The log has all.
 const MAX_EVENTS: usize = 16;
 
-pub async fn record(board: Arc<Board>, map: MapHandle) {
-    let mut known: BTreeMap<(DatabaseId, Resource), Verdict> = BTreeMap::new();
-    let mut gauged = BTreeSet::new();
-    let mut proposal: Option<tokio::task::JoinHandle<_>> = None;
-    let mut events = Vec::new();
-    loop {
-        tokio::time::sleep(PACE).await;
+pub fn task(board: Arc<Board>, map: MapHandle, stop: &CancellationToken) -> TaskFuture {
+    Task::new("governor.report_incidents")
+        .every(PACE)
+        .until(stop)
+        .repeat((Incidents::default(), board, map), |(incidents, board, map)| {
+            Box::pin(incidents.record(board, map))
+        })
+}
+
+#[derive(Default)]
+struct Incidents {
+    known: BTreeMap<(DatabaseId, Resource), Verdict>,
+    gauged: BTreeSet<Series>,
+    proposal: Option<JoinHandle<Result<(), MapError>>>,
+    events: Vec<Command>,
+}
+
+impl Incidents {
+    async fn record(&mut self, board: &Board, map: &MapHandle) -> TaskResult {
+        let Incidents { known, gauged, proposal, events } = self;
         let views = board.views(unix_ms());
-        gauged = set_gauges(&board, &views, gauged);
+        *gauged = set_gauges(board, &views, std::mem::take(gauged));
         let of_view = |view: &TenantView| {
             Vec::from_iter(view.verdicts.iter().map(|v| ((view.tenant.database, v.resource), v.clone())))
         };
-        let before = std::mem::replace(&mut known, views.iter().flat_map(of_view).collect());
-        for (key @ (database, resource), verdict) in &known {
+        let before = std::mem::replace(known, views.iter().flat_map(of_view).collect());
+        for (key @ (database, resource), verdict) in known.iter() {
             if before
                 .get(key)
                 .is_none_or(|old| (old.since_ms, old.level) != (verdict.since_ms, verdict.level))
@@ -48,7 +64,7 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
                 board.count_incident(*database, *resource);
                 let (server, name) = labels(&verdict.database);
                 counter!(THROTTLED, "server" => server, "database" => name, "resource" => resource.name(), "mode" => verdict.mode.name()).increment(1);
-                events.extend(event(&board, *database, verdict, EventKind::Throttled));
+                events.extend(event(board, *database, verdict, EventKind::Throttled));
             }
         }
         let is_eased = |key, old: &Verdict| {
@@ -57,15 +73,23 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
         for (key, old) in before.iter().filter(|(key, old)| is_eased(key, old)) {
             // A quota goes on at the next primary.
             if !key.1.is_quota() || board.tenant(key.0).is_some_and(|tenant| tenant.is_primary) {
-                events.extend(event(&board, key.0, old, EventKind::Unthrottled));
+                events.extend(event(board, key.0, old, EventKind::Unthrottled));
             }
         }
         events.truncate(MAX_EVENTS);
-        // Without a majority a proposal takes seconds, and the metrics must go on.
-        if !events.is_empty() && proposal.as_ref().is_none_or(|proposal| proposal.is_finished()) {
-            let (map, batch) = (map.clone(), Command::Batch(std::mem::take(&mut events)));
-            proposal = Some(tokio::spawn(async move { map.propose(batch).await }));
+        if let Some(ended) = proposal.take_if(|proposal| proposal.is_finished())
+            && let Err(error) = ended.await?
+        {
+            return error.retry_within(PACE);
         }
+        // Without a majority a proposal takes seconds, and the metrics must go on.
+        if !events.is_empty() && proposal.is_none() {
+            let map = map.clone();
+            let batch = Command::Batch(std::mem::take(events));
+            *proposal =
+                Some(spawn_once("governor.record_events", async move { map.propose(batch).await.map(drop) }));
+        }
+        Ok(NextRun::OnTrigger)
     }
 }
 

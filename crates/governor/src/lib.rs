@@ -38,7 +38,7 @@ use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState, Te
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
-use quorate_reconfig_agent::instance::Instance;
+use quorate_tasks::{KeyedTasks, NextRun, Task, TaskFuture, TaskResult};
 use quorate_throttle::replay::ReplayLoad;
 use quorate_transport::Peers;
 use records::{Judged, Tenant};
@@ -49,11 +49,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
+use watcher::{WatchKind, Watched};
 
 /// Statements beyond their tenants' shares that may run on each processor.
 const PLACES_PER_CORE: u64 = 32;
 const CATCHING_UP_BYTES: u64 = 16 << 20;
+/// Between two steps of the cycle, unless the disk is nearly full.
+const PACE: Duration = Duration::from_secs(1);
 
 pub struct GovernorParts {
     pub node: NodeId,
@@ -73,63 +75,56 @@ pub fn start(parts: GovernorParts, stop: &CancellationToken) -> Arc<UsageMeter> 
     let shares = shares::open(&board);
     let meter = Arc::new(UsageMeter::new(Arc::clone(&board), parts.map.clone(), parts.agent.clone()));
     exchange::serve(&parts.peers, &board, &meter);
-    let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };
+    let GovernorParts { map, peers, condition, agent, .. } = &parts;
+    let mut tenants = TenantFollower {
+        board: board.clone(),
+        map: map.clone(),
+        agent: agent.clone(),
+        watched: BTreeMap::new(),
+        watchers: KeyedTasks::default(),
+    };
     // The first sessions must find their limits.
-    governor.follow(&governor.parts.map.last_known());
-    let GovernorParts { map, peers, condition, agent, .. } = &governor.parts;
-    let relief = relief::run(Arc::clone(&board), map.clone(), Arc::clone(peers), condition.clone());
-    let incidents = incidents::record(Arc::clone(&board), governor.parts.map.clone());
-    let reports = sibling_reports::run(Arc::clone(&board), map.clone(), Arc::clone(peers), agent.clone());
-    let (usage_file, metered) = (usage_file::run(Arc::clone(&board), agent.clone()), Arc::clone(&meter));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-        tokio::join!(governor.run(), incidents, shares, relief, reports, usage_file, metered.run())
-    }));
+    tenants.follow(&map.last_known());
+    tenants.task(stop).spawn();
+    shares.start(stop);
+    meter.start(stop);
+    relief::start(&board, map, peers, condition.clone(), stop);
+    incidents::task(board.clone(), map.clone(), stop).spawn();
+    sibling_reports::task(board.clone(), map.clone(), peers.clone(), agent.clone(), stop).spawn();
+    usage_file::task(board.clone(), agent.clone(), stop).spawn();
+    Task::new("governor.cycle")
+        .every(PACE)
+        .until(stop)
+        .repeat(Governor::new(parts, board), |governor| Box::pin(governor.step()))
+        .spawn();
     meter
 }
 
-struct Governor {
-    parts: GovernorParts,
+struct TenantFollower {
     board: Arc<Board>,
-    watchers: BTreeMap<ReplicaId, (Instance, AbortOnDropHandle<()>)>,
+    map: MapHandle,
+    agent: Agent,
+    watched: BTreeMap<ReplicaId, Arc<Watched>>,
+    watchers: KeyedTasks<(ReplicaId, WatchKind)>,
 }
 
-impl Governor {
-    async fn run(mut self) {
-        let sensors = Sensors::new(self.parts.replicas_dir.clone(), Arc::clone(&self.board));
-        let mut cycle = Cycle::new(&self.parts.config);
-        let mut replay = replay_lag::ReplayVerdicts::default();
-        let mut wraparound = wraparound::WraparoundVerdicts::default();
-        let mut sender = exchange::VerdictSender::new(Arc::clone(&self.parts.peers));
-        let (mut map, began) = (self.parts.map.watch(), Instant::now());
-        let mut next = began;
-        loop {
-            tokio::select! {
-                changed = map.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    let now = Arc::clone(&map.borrow_and_update());
-                    self.follow(&now);
-                    continue;
-                }
-                () = tokio::time::sleep_until(next) => {}
-            }
-            let now = Arc::clone(&map.borrow());
-            self.follow(&now);
-            let readings = sensors.read().await;
-            let judged = self.judged();
-            let mut ruling = cycle.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
-            ruling.verdicts.extend(replay.step(unix_ms(), &judged));
-            ruling.verdicts.extend(wraparound.step(unix_ms(), &judged));
-            next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
-            self.board.post(ruling);
-            sender.send(&now, &self.board);
-        }
+impl TenantFollower {
+    fn task(self, stop: &CancellationToken) -> TaskFuture {
+        // The agent does not announce new instances.
+        let task = Task::new("governor.follow_tenants").on_change("map", self.map.watch()).every(PACE);
+        task.until(stop).repeat(self, |tenants| {
+            Box::pin(async move {
+                let map = tenants.map.watch().borrow().clone();
+                tenants.follow(&map);
+                Ok(tenants.board.attention().space_every.map_or(NextRun::OnTrigger, NextRun::Within))
+            })
+        })
     }
 
     /// Gives each local replica that does not sleep its objective and a watcher.
     fn follow(&mut self, map: &PartitionMap) {
-        let GovernorParts { node, agent, gates, .. } = &self.parts;
+        let Board { node, gates, .. } = self.board.as_ref();
+        let agent = &self.agent;
         let tenants =
             map.databases.on_node(*node).filter(|database| !database.is_asleep()).filter_map(|database| {
                 let replica = database.replicas_on(*node).max()?;
@@ -153,10 +148,11 @@ impl Governor {
         let places = (self.board.millicores * PLACES_PER_CORE / 1_000).max(largest.unwrap_or(0));
         gates.workers.set_places(places.try_into().unwrap_or(u32::MAX));
         // A replica that has slept has a new instance.
-        self.watchers.retain(|replica, (watched, _)| {
+        self.watched.retain(|replica, watched| {
             tenants.iter().any(|tenant| tenant.replica == *replica)
-                && agent.instance(*replica).is_some_and(|instance| instance.is_same(watched))
+                && agent.instance(*replica).is_some_and(|instance| instance.is_same(&watched.instance))
         });
+        self.watchers.retain(|(replica, _)| self.watched.contains_key(replica));
         self.board.set_tenants(map.name_of(*node), tenants);
         for instance in agent.instances() {
             if self
@@ -164,12 +160,56 @@ impl Governor {
                 .tenant(instance.database())
                 .is_some_and(|tenant| tenant.replica == instance.replica())
             {
-                self.watchers.entry(instance.replica()).or_insert_with(|| {
-                    let watching = watcher::run(Arc::clone(&self.board), agent.clone(), instance.clone());
-                    (instance, AbortOnDropHandle::new(tokio::spawn(watching)))
-                });
+                let replica = instance.replica();
+                let watched = self
+                    .watched
+                    .entry(replica)
+                    .or_insert_with(|| Watched::new(self.board.clone(), agent.clone(), instance));
+                for kind in WatchKind::ALL {
+                    self.watchers.ensure((replica, kind), |_| kind.task(watched.clone()));
+                }
             }
         }
+    }
+}
+
+struct Governor {
+    parts: GovernorParts,
+    board: Arc<Board>,
+    sensors: Sensors,
+    cycle: Cycle,
+    replay: replay_lag::ReplayVerdicts,
+    wraparound: wraparound::WraparoundVerdicts,
+    sender: exchange::VerdictSender,
+    began: Instant,
+}
+
+impl Governor {
+    fn new(parts: GovernorParts, board: Arc<Board>) -> Governor {
+        Governor {
+            sensors: Sensors::new(parts.replicas_dir.clone(), board.clone()),
+            cycle: Cycle::new(&parts.config),
+            replay: Default::default(),
+            wraparound: Default::default(),
+            sender: exchange::VerdictSender::new(parts.peers.clone()),
+            began: Instant::now(),
+            parts,
+            board,
+        }
+    }
+
+    async fn step(&mut self) -> TaskResult {
+        let readings = self.sensors.read().await;
+        let judged = self.judged();
+        let mut ruling =
+            self.cycle.step(self.began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
+        ruling.verdicts.extend(self.replay.step(unix_ms(), &judged));
+        ruling.verdicts.extend(self.wraparound.step(unix_ms(), &judged));
+        let pause = ruling.attention.space_every.unwrap_or(PACE);
+        self.board.post(ruling);
+        let map = self.parts.map.watch().borrow().clone();
+        self.sender.send(&map, &self.board);
+        Ok(NextRun::Within(pause))
     }
 
     fn judged(&self) -> Vec<Judged> {

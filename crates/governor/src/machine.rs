@@ -6,6 +6,7 @@ use quorate_config::ThrottleConfig;
 use quorate_model::Facts;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, MEMORY_FACT};
 use quorate_reconfig_agent::instance::DiskSpace;
+use quorate_tasks::{NextRun, Task, TaskResult, waiting};
 use quorate_throttle::process::kilobytes;
 use rustix::fs::{Mode, OFlags};
 use std::path::{Path, PathBuf};
@@ -92,21 +93,27 @@ pub struct Sensors {
     replicas_dir: PathBuf,
     probed: Arc<Mutex<Readings>>,
     ticks: Mutex<Option<(u64, u64)>>,
-    _probes: AbortOnDropHandle<((), ())>,
+    _probes: [AbortOnDropHandle<()>; 2],
 }
 
 impl Sensors {
     pub fn new(replicas_dir: PathBuf, board: Arc<Board>) -> Sensors {
         let probed: Arc<Mutex<Readings>> = Arc::default();
-        let probes = futures::future::join(
-            probe_flushes(replicas_dir.clone(), Arc::clone(&board), Arc::clone(&probed)),
-            probe_timers(board, Arc::clone(&probed)),
-        );
+        let task = |name| {
+            Task::new(name).on_change("objectives", board.ruling_changes.subscribe()).woken_by("timer")
+        };
+        let flushes = task("governor.probe_flushes")
+            .min_pause(PROBE_EVERY)
+            .repeat((replicas_dir.clone(), board.clone(), probed.clone()), |(path, board, probed)| {
+                Box::pin(probe_flushes(path.clone(), board, probed))
+            });
+        let timers = task("governor.probe_timers")
+            .repeat((board.clone(), probed.clone()), |(board, probed)| Box::pin(probe_timers(board, probed)));
         Sensors {
             replicas_dir,
             probed,
             ticks: Mutex::default(),
-            _probes: AbortOnDropHandle::new(tokio::spawn(probes)),
+            _probes: [flushes, timers].map(|task| AbortOnDropHandle::new(task.spawn())),
         }
     }
 
@@ -127,32 +134,29 @@ impl Sensors {
     }
 }
 
-async fn probe_timers(board: Arc<Board>, probed: Arc<Mutex<Readings>>) {
-    loop {
-        let due = Instant::now() + PROBE_EVERY;
-        sleep(PROBE_EVERY).await;
-        if board.attention().has_objectives {
-            probed.lock().late_ms.push(due.elapsed().as_millis() as u64);
-        }
+async fn probe_timers(board: &Board, probed: &Mutex<Readings>) -> TaskResult {
+    if !board.attention().has_objectives {
+        return Ok(NextRun::OnTrigger);
     }
+    let due = Instant::now() + PROBE_EVERY;
+    waiting("a timer", sleep(PROBE_EVERY)).await;
+    probed.lock().late_ms.push(due.elapsed().as_millis() as u64);
+    Ok(NextRun::Within(Duration::ZERO))
 }
 
-async fn probe_flushes(path: PathBuf, board: Arc<Board>, probed: Arc<Mutex<Readings>>) {
-    loop {
-        sleep(PROBE_EVERY).await;
-        if !board.config.cycle || !board.attention().has_objectives {
-            continue;
-        }
-        let path = path.clone();
-        let mut flushing = tokio::task::spawn_blocking(move || flush(&path));
-        let took = loop {
-            match timeout(FLUSH_DEADLINE, &mut flushing).await {
-                Ok(took) => break took.ok().flatten(),
-                Err(_) => probed.lock().flush_ms.push(FLUSH_DEADLINE.as_millis() as u64),
-            }
-        };
-        probed.lock().flush_ms.extend(took);
+async fn probe_flushes(path: PathBuf, board: &Board, probed: &Mutex<Readings>) -> TaskResult {
+    if !board.config.cycle || !board.attention().has_objectives {
+        return Ok(NextRun::OnTrigger);
     }
+    let mut flushing = tokio::task::spawn_blocking(move || flush(&path));
+    let took = loop {
+        match timeout(FLUSH_DEADLINE, &mut flushing).await {
+            Ok(took) => break took?,
+            Err(_) => probed.lock().flush_ms.push(FLUSH_DEADLINE.as_millis() as u64),
+        }
+    };
+    probed.lock().flush_ms.extend(took);
+    Ok(NextRun::Within(PROBE_EVERY))
 }
 
 /// Does what a commit does, and returns the milliseconds, rounded up. The disk's monitor reports failures.

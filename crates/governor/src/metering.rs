@@ -4,14 +4,16 @@ use super::board::Board;
 use quorate_clock::unix_ms;
 use quorate_model::usage::{Day, ServerUsage, UsageBatch, UsageCounter};
 use quorate_model::{Command, DatabaseId, PartitionMap, ReplicaId, ServerId};
-use quorate_partition_map::MapHandle;
+use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::SessionControl;
 use quorate_reconfig_agent::agent::Agent;
+use quorate_tasks::{NextRun, Task};
 use quorate_throttle::Resource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// A node that crashes loses what it has measured in this time.
@@ -51,20 +53,26 @@ impl UsageMeter {
         let _ = self.sessions.set(sessions);
     }
 
-    pub(super) async fn run(&self) {
-        let sample = async {
-            loop {
-                sleep(SAMPLE_EVERY).await;
-                self.sample();
-            }
-        };
-        let record = async {
-            loop {
-                sleep(RECORD_EVERY).await;
-                self.record().await;
-            }
-        };
-        tokio::join!(sample, record);
+    pub(super) fn start(self: &Arc<Self>, stop: &CancellationToken) {
+        let task = |name, period| Task::new(name).first_run_after(period).every(period).until(stop);
+        task("governor.sample_usage", SAMPLE_EVERY)
+            .repeat(self.clone(), |meter| {
+                Box::pin(async move {
+                    meter.sample();
+                    Ok(NextRun::OnTrigger)
+                })
+            })
+            .spawn();
+        task("governor.record_usage", RECORD_EVERY)
+            .repeat(self.clone(), |meter| {
+                Box::pin(async move {
+                    match meter.try_record().await {
+                        Ok(()) => Ok(NextRun::OnTrigger),
+                        Err(error) => error.retry_within(RECORD_EVERY),
+                    }
+                })
+            })
+            .spawn();
     }
 
     fn sample(&self) {
@@ -140,10 +148,12 @@ impl UsageMeter {
 
     /// Returns whether the map has all that this node has measured.
     pub async fn record(&self) -> bool {
+        self.try_record().await.is_ok()
+    }
+
+    async fn try_record(&self) -> Result<(), MapError> {
         let mut unconfirmed = self.unconfirmed.lock().await;
-        if !self.confirm(&mut unconfirmed).await {
-            return false;
-        }
+        self.confirm(&mut unconfirmed).await?;
         self.sample();
         let (node, usage) = (self.board.node, std::mem::take(&mut self.samples.lock().pending));
         // By the clock too, because this node's map may lag behind its own last batch.
@@ -152,13 +162,12 @@ impl UsageMeter {
         self.confirm(&mut unconfirmed).await
     }
 
-    async fn confirm(&self, unconfirmed: &mut Option<UsageBatch>) -> bool {
-        if let Some(batch) = unconfirmed.clone()
-            && self.map.propose(Command::RecordUsage(batch)).await.is_ok()
-        {
-            *unconfirmed = None;
-        }
-        self.samples.lock().is_cut_off = unconfirmed.is_some();
-        unconfirmed.is_none()
+    async fn confirm(&self, unconfirmed: &mut Option<UsageBatch>) -> Result<(), MapError> {
+        let Some(batch) = unconfirmed.clone() else { return Ok(()) };
+        let recorded = self.map.propose(Command::RecordUsage(batch)).await;
+        self.samples.lock().is_cut_off = recorded.is_err();
+        recorded?;
+        *unconfirmed = None;
+        Ok(())
     }
 }

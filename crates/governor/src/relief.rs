@@ -6,41 +6,63 @@ use super::records::Condition;
 use quorate_clock::unix_ms;
 use quorate_model::{Command, NodeId};
 use quorate_partition_map::MapHandle;
+use quorate_tasks::{NextRun, Task, TaskResult};
 use quorate_throttle::{Level, Resource};
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 const PACE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_millis(500);
 /// A primary that its disk has kept from writing for so many cycles moves to another.
 const CYCLES_TO_MOVE: u64 = 3;
 
-pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, health: watch::Sender<Condition>) {
-    let signal = async {
-        loop {
-            tokio::time::sleep(PACE).await;
-            let mut now = board.condition();
-            if now.busy.is_some() {
-                let reports = exchange::ask(&peers, &map.last_known(), false, DEADLINE).await;
-                let overloaded = reports
-                    .into_iter()
-                    .map(|(node, report)| (node, report.condition.busy.is_some()))
-                    .collect();
-                now.busy = now.busy.filter(|_| may_say_busy(board.node, &overloaded));
-            }
-            health.send_replace(now);
-        }
-    };
-    let moves = async {
-        loop {
-            tokio::time::sleep(Duration::from_secs(board.config.cycle_s)).await;
-            move_primaries(&board, &map, &peers).await;
-        }
-    };
-    tokio::join!(signal, moves);
+pub fn start(
+    board: &Arc<Board>,
+    map: &MapHandle,
+    peers: &Arc<Peers>,
+    health: watch::Sender<Condition>,
+    stop: &CancellationToken,
+) {
+    Task::new("governor.signal_busy")
+        .on_change("load", board.ruling_changes.subscribe())
+        .min_pause(PACE)
+        .until(stop)
+        .repeat((board.clone(), map.clone(), peers.clone(), health), |(board, map, peers, health)| {
+            Box::pin(signal_busy(board, map, peers, health))
+        })
+        .spawn();
+    Task::new("governor.move_primaries")
+        .every(Duration::from_secs(board.config.cycle_s))
+        .until(stop)
+        .repeat((board.clone(), map.clone(), peers.clone()), |(board, map, peers)| {
+            Box::pin(async move {
+                move_primaries(board, map, peers).await;
+                Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
+}
+
+async fn signal_busy(
+    board: &Board,
+    map: &MapHandle,
+    peers: &Peers,
+    health: &watch::Sender<Condition>,
+) -> TaskResult {
+    let mut now = board.condition();
+    let is_overloaded = now.busy.is_some();
+    if is_overloaded {
+        let reports = exchange::ask(peers, &map.last_known(), false, DEADLINE).await;
+        let overloaded =
+            reports.into_iter().map(|(node, report)| (node, report.condition.busy.is_some())).collect();
+        now.busy = now.busy.filter(|_| may_say_busy(board.node, &overloaded));
+    }
+    health.send_replace(now);
+    Ok(if is_overloaded { NextRun::Within(PACE) } else { NextRun::OnTrigger })
 }
 
 /// One tenant's load reaches several machines, and a balancer must be left at least half of the nodes.
@@ -71,6 +93,7 @@ async fn move_primaries(board: &Board, map: &MapHandle, peers: &Peers) {
         else {
             continue;
         };
+        quorate_tasks::progress();
         // A refusal, as while another operation runs, is tried again in the next cycle.
         if map.propose(Command::BeginSwitchover { database: record.id, to: Some(to), now_ms }).await.is_ok() {
             tracing::warn!(database = known.full_name(record), %to, "switching over, because the disk here is nearly full");

@@ -3,15 +3,18 @@
 
 use super::board::Board;
 use super::records::Judged;
+use parking_lot::Mutex;
 use quorate_clock::background;
 use quorate_model::{ServerId, Term};
 use quorate_proxy::CpuTreatment;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
 use quorate_throttle::cgroup::{self, CgroupVersion, CpuClaim, CpuGroup, CpuGroups, CpuShare};
 use quorate_throttle::priorities;
 use quorate_throttle::process::{self, ProcessRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 const PACE: Duration = Duration::from_millis(250);
 /// That of the measurements.
@@ -35,7 +38,7 @@ struct ShareKeeper {
 }
 
 /// Finds out whether groups can be made, and returns the task that keeps the shares.
-pub fn open(board: &Arc<Board>) -> impl Future<Output = ()> + use<> {
+pub fn open(board: &Arc<Board>) -> ShareTask {
     let opened = match (board.config.shares, board.config.cgroups) {
         (false, _) => Err("throttle.shares is off".to_owned()),
         (_, false) => Err("throttle.cgroups is off".to_owned()),
@@ -48,7 +51,8 @@ pub fn open(board: &Arc<Board>) -> impl Future<Output = ()> + use<> {
             format!("none: {why}")
         }
     });
-    keep(Arc::clone(board), ShareKeeper { groups: opened.ok(), ..ShareKeeper::default() })
+    let keeper = ShareKeeper { groups: opened.ok(), ..ShareKeeper::default() };
+    ShareTask { board: board.clone(), keeper: Arc::new(Mutex::new(keeper)), has_begun: false }
 }
 
 /// Removes this daemon's groups, once its instances have ended.
@@ -60,25 +64,41 @@ fn name(groups: &CpuGroups) -> String {
     if groups.version() == CgroupVersion::V1 { "cgroup v1" } else { "cgroup v2" }.to_owned()
 }
 
-async fn keep(board: Arc<Board>, mut keeper: ShareKeeper) {
-    if !board.config.shares {
-        return;
-    }
-    let mut has_begun = false;
-    loop {
-        tokio::time::sleep(PACE).await;
-        has_begun |= board.attention().is_shared;
-        if has_begun {
-            // Moving a process takes the kernel some milliseconds.
-            let board = Arc::clone(&board);
-            let Ok(back) = tokio::task::spawn_blocking(move || keeper.step(&board)).await else { return };
-            keeper = back;
+pub struct ShareTask {
+    board: Arc<Board>,
+    keeper: Arc<Mutex<ShareKeeper>>,
+    has_begun: bool,
+}
+
+impl ShareTask {
+    pub fn start(self, stop: &CancellationToken) {
+        if self.board.config.shares {
+            Task::new("governor.share_cpus")
+                .on_change("tenants", self.board.ruling_changes.subscribe())
+                .woken_by("timer")
+                .min_pause(PACE)
+                .backoff(Backoff::new(PACE, PACE))
+                .until(stop)
+                .repeat(self, |shares| Box::pin(shares.run()))
+                .spawn();
         }
+    }
+
+    async fn run(&mut self) -> TaskResult {
+        self.has_begun |= self.board.attention().is_shared;
+        if !self.has_begun {
+            return Ok(NextRun::OnTrigger);
+        }
+        let board = self.board.clone();
+        let keeper = self.keeper.clone();
+        // Moving a process takes the kernel some milliseconds.
+        tokio::task::spawn_blocking(move || keeper.lock().step(&board)).await??;
+        Ok(NextRun::Within(PACE))
     }
 }
 
 impl ShareKeeper {
-    fn step(mut self, board: &Board) -> ShareKeeper {
+    fn step(&mut self, board: &Board) -> std::io::Result<()> {
         let all = board.judged();
         let claim = |Judged { tenant, .. }: &Judged| CpuClaim {
             server: tenant.server,
@@ -101,16 +121,17 @@ impl ShareKeeper {
         self.correct_quotas(&mut shares, &all);
         cgroup::nest_quotas(&mut shares);
         if let Some(groups) = &mut self.groups {
-            let now = place(groups, board, &shares, &all)
-                .map_or_else(|error| format!("failing: {error}"), |()| name(groups));
+            let placed = place(groups, board, &shares, &all);
+            let now = placed.as_ref().map_or_else(|error| format!("failing: {error}"), |()| name(groups));
             if now != board.shares() {
                 tracing::warn!("processor shares: {now}");
                 board.set_shares(now);
             }
+            placed
         } else {
             self.set_priorities(board, &all, budgets.len() > 1);
+            Ok(())
         }
-        self
     }
 
     fn correct_quotas(&mut self, shares: &mut Shares, all: &[Judged]) {

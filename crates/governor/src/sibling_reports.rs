@@ -7,12 +7,14 @@ use quorate_clock::boot_now;
 use quorate_model::{NodeId, PartitionMap, ServerId, Term};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
+use quorate_tasks::{NextRun, Task, TaskFuture};
 use quorate_throttle::Resource;
 use quorate_transport::Peers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 const PACE: Duration = Duration::from_secs(1);
 /// For a budget of storage or of WAL, which is exceeded by what is written in this time.
@@ -25,17 +27,40 @@ type Hosts = BTreeMap<ServerId, BTreeSet<NodeId>>;
 #[derive(Default)]
 struct SentReports(BTreeMap<NodeId, (UseReport, Instant)>);
 
-pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Agent) {
-    let (mut known, mut hosts) = (Arc::<PartitionMap>::default(), Hosts::new());
-    let (mut whole, mut of_budgets, mut next_whole) =
-        (SentReports::default(), SentReports::default(), Instant::now());
-    loop {
-        let is_whole = Instant::now() >= next_whole;
+pub fn task(
+    board: Arc<Board>,
+    map: MapHandle,
+    peers: Arc<Peers>,
+    agent: Agent,
+    stop: &CancellationToken,
+) -> TaskFuture {
+    Task::new("governor.report_use").every(PACE).until(stop).repeat(
+        (UseReporter::default(), board, map, peers, agent),
+        |(reporter, board, map, peers, agent)| {
+            Box::pin(async move { Ok(reporter.send(board, map, peers, agent)) })
+        },
+    )
+}
+
+#[derive(Default)]
+struct UseReporter {
+    known: Arc<PartitionMap>,
+    hosts: Hosts,
+    whole: SentReports,
+    of_budgets: SentReports,
+    next_whole: Option<Instant>,
+}
+
+impl UseReporter {
+    fn send(&mut self, board: &Board, map: &MapHandle, peers: &Arc<Peers>, agent: &Agent) -> NextRun {
+        let UseReporter { known, hosts, whole, of_budgets, next_whole } = self;
+        let is_whole = next_whole.is_none_or(|at| Instant::now() >= at);
         if is_whole {
-            next_whole = Instant::now() + PACE;
+            *next_whole = Some(Instant::now() + PACE);
             let now = map.last_known();
-            if !Arc::ptr_eq(&now, &known) {
-                (hosts, known) = (hosts_of(&now), now);
+            if !Arc::ptr_eq(&now, known) {
+                *hosts = hosts_of(&now);
+                *known = now;
                 // No primary reports the size of a database that sleeps.
                 let asleep = known.databases.values().filter_map(|of| {
                     Some(PrimaryUse {
@@ -88,14 +113,14 @@ pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, agent: Ag
                     .push((server, database, count));
             }
         }
-        for (node, report) in if is_whole { &mut whole } else { &mut of_budgets }.news(reports, empty()) {
+        for (node, report) in if is_whole { whole } else { of_budgets }.news(reports, empty()) {
             if node == board.node {
                 board.post_siblings(node, report);
             } else {
-                exchange::send_use(&peers, node, report);
+                exchange::send_use(peers, node, report);
             }
         }
-        sleep(if has_budgets { BUDGET_PACE } else { PACE }).await;
+        NextRun::Within(if has_budgets { BUDGET_PACE } else { PACE })
     }
 }
 

@@ -6,11 +6,13 @@ use super::siblings::Siblings;
 use quorate_model::usage::USAGE_FILE;
 use quorate_model::{DatabaseId, ServerId, Term, Unit};
 use quorate_reconfig_agent::agent::Agent;
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use quorate_throttle::Resource;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 const PACE: Duration = Duration::from_secs(1);
 
@@ -21,37 +23,48 @@ const ON_NODE: [(Term, Resource); 3] = [
     (Term::TempFiles, Resource::BudgetTempFiles),
 ];
 
-pub async fn run(board: Arc<Board>, agent: Agent) {
-    let mut written: BTreeMap<DatabaseId, (Option<u32>, String)> = BTreeMap::new();
-    loop {
-        tokio::time::sleep(PACE).await;
-        let primaries = board.of_primaries(|tenant, usage| {
-            Some((
-                tenant.clone(),
-                Usage { postmaster: usage.postmaster, shown: usage.shown.clone(), ..Usage::default() },
-            ))
-        });
-        let mut on_node: BTreeMap<(ServerId, Term), u64> = BTreeMap::new();
-        for ((tenant, usage), (term, resource)) in
-            primaries.iter().flat_map(|of| ON_NODE.map(|what| (of, what)))
+/// The postmaster and the text of each file.
+type WrittenFiles = BTreeMap<DatabaseId, (Option<u32>, String)>;
+
+pub fn task(board: Arc<Board>, agent: Agent, stop: &CancellationToken) -> TaskFuture {
+    Task::new("governor.publish_usage")
+        .every(PACE)
+        .backoff(Backoff::new(PACE, PACE))
+        .until(stop)
+        .repeat((board, agent, WrittenFiles::new()), |(board, agent, written)| {
+            Box::pin(publish(board, agent, written))
+        })
+}
+
+async fn publish(board: &Board, agent: &Agent, written: &mut WrittenFiles) -> TaskResult {
+    let primaries = board.of_primaries(|tenant, usage| {
+        Some((
+            tenant.clone(),
+            Usage { postmaster: usage.postmaster, shown: usage.shown.clone(), ..Usage::default() },
+        ))
+    });
+    let mut on_node: BTreeMap<(ServerId, Term), u64> = BTreeMap::new();
+    for ((tenant, usage), (term, resource)) in primaries.iter().flat_map(|of| ON_NODE.map(|what| (of, what)))
+    {
+        *on_node.entry((tenant.server, term)).or_default() += usage.shown(resource);
+    }
+    let instances =
+        BTreeMap::from_iter(agent.instances().into_iter().map(|instance| (instance.replica(), instance)));
+    let mut before = std::mem::take(written);
+    let mut result = Ok(NextRun::OnTrigger);
+    for (tenant, usage) in primaries.iter().filter(|(_, usage)| usage.postmaster.is_some()) {
+        let Some(instance) = instances.get(&tenant.replica) else { continue };
+        let rows = board.with_siblings(|siblings| rows(tenant, usage, siblings, &on_node));
+        let now = (usage.postmaster, Value::Array(rows).to_string());
+        if before.remove(&tenant.database).as_ref() != Some(&now)
+            && let Err(error) = instance.publish(USAGE_FILE, now.1.clone()).await
         {
-            *on_node.entry((tenant.server, term)).or_default() += usage.shown(resource);
-        }
-        let instances =
-            BTreeMap::from_iter(agent.instances().into_iter().map(|instance| (instance.replica(), instance)));
-        let mut before = std::mem::take(&mut written);
-        for (tenant, usage) in primaries.iter().filter(|(_, usage)| usage.postmaster.is_some()) {
-            let Some(instance) = instances.get(&tenant.replica) else { continue };
-            let rows = board.with_siblings(|siblings| rows(tenant, usage, siblings, &on_node));
-            let now = (usage.postmaster, Value::Array(rows).to_string());
-            // The disk's monitor reports failures.
-            if before.remove(&tenant.database).as_ref() == Some(&now)
-                || instance.publish(USAGE_FILE, now.1.clone()).await.is_ok()
-            {
-                written.insert(tenant.database, now);
-            }
+            result = Err(error.into());
+        } else {
+            written.insert(tenant.database, now);
         }
     }
+    result
 }
 
 fn rows(

@@ -11,6 +11,7 @@ use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{DatabaseId, ServerId, SqlError};
 use quorate_proxy::route::Target;
 use quorate_proxy::{RoleRecord, ServerAgent, ServerAnswer};
+use quorate_tasks::spawn_once_on;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -28,7 +29,7 @@ impl TenancyAgent {
         &self,
         work: impl FnOnce(Arc<Tenancy>) -> F,
     ) -> Outcome {
-        let ended = self.runtime.spawn(work(self.tenancy.clone())).await;
+        let ended = spawn_once_on("tenancy.statement", &self.runtime, work(self.tenancy.clone())).await;
         let unknown =
             || SqlError::unknown_outcome("the statement was interrupted, and may have taken effect");
         let mut outcome = ended.unwrap_or_else(|_| Outcome { warnings: Vec::new(), error: Some(unknown()) });

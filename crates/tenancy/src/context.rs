@@ -12,6 +12,7 @@ use quorate_proxy::{Gates, SessionControl};
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub type Observe = Box<dyn Fn(Arc<PartitionMap>) -> BoxFuture<'static, Observations> + Send + Sync>;
@@ -29,6 +30,8 @@ pub struct Tenancy {
     pub parts: TenancyParts,
     /// Of the primaries here. Whoever changes a database holds its lock.
     pub syncs: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<SyncState>>>>,
+    /// Wakes the reconciler when a sync has found a role locked, so that it is repeated.
+    pub found_locked_role: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -87,7 +90,7 @@ fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&'m D
 
 impl Tenancy {
     pub fn new(parts: TenancyParts) -> Tenancy {
-        Tenancy { parts, syncs: Mutex::default() }
+        Tenancy { parts, syncs: Mutex::default(), found_locked_role: Arc::default() }
     }
 
     pub fn map(&self) -> Arc<PartitionMap> {

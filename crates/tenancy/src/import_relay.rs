@@ -14,6 +14,7 @@ use postgres_protocol::escape::escape_literal;
 use quorate_model::imports::{IMPORT_STATE, STALLED, SUBSCRIPTION};
 use quorate_model::{Command, DatabaseId, Feature, SqlError};
 use quorate_proxy::GateConnection;
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, progress, report_success, waiting};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::Ipv4Addr;
@@ -23,6 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::Client;
+use tokio_util::task::AbortOnDropHandle;
 
 const POLL: Duration = Duration::from_millis(300);
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -71,40 +73,68 @@ struct WorkerState {
     began_at: (Option<String>, u32),
 }
 
-/// Runs on the primary's node until it is dropped.
-pub async fn run(tenancy: Arc<Tenancy>, id: DatabaseId) {
-    let worker = Mutex::new(WorkerState::default());
-    let relay = async {
-        let mut last_error = String::new();
-        loop {
-            let error =
-                serve(&tenancy, id, &worker).await.err().map(|error| error.message).unwrap_or_default();
-            if error != last_error && !error.is_empty() {
-                tracing::info!(database = %id, error, "the import's relay starts again");
-            }
-            last_error = error;
-            sleep(POLL).await;
-        }
-    };
-    tokio::join!(relay, report_state(&tenancy, id, &worker));
+/// The relay of one import, on its primary's node.
+pub struct ImportRelay {
+    tenancy: Arc<Tenancy>,
+    id: DatabaseId,
+    worker: Arc<Mutex<WorkerState>>,
+    last_error: Option<String>,
+    /// Another task reports the import's state, because the relay may be what fails.
+    _reporter: AbortOnDropHandle<()>,
 }
 
-/// Apart from the relay, which may be what fails.
-async fn report_state(tenancy: &Tenancy, id: DatabaseId, worker: &Mutex<WorkerState>) {
-    let mut steady = Instant::now();
-    loop {
-        sleep(POLL).await;
-        let reported = tenancy.map().database_fact(id, IMPORT_STATE).map(str::to_owned);
-        let follows = worker.lock().followed_at.is_some_and(|at| at.elapsed() < STEADY_AFTER);
-        if follows || reported.is_none() && !worker.lock().has_subscription {
-            steady = Instant::now();
+impl ImportRelay {
+    pub fn task(tenancy: Arc<Tenancy>, id: DatabaseId) -> TaskFuture {
+        let worker = Arc::new(Mutex::new(WorkerState::default()));
+        let task = |name| Task::new(name).subject(id).every(POLL).backoff(Backoff::new(POLL, POLL));
+        let reporter = task("tenancy.report_import")
+            .repeat((tenancy.clone(), worker.clone(), Instant::now()), move |(tenancy, worker, steady)| {
+                Box::pin(report_state(tenancy, id, worker, steady))
+            });
+        let relay = ImportRelay {
+            tenancy,
+            id,
+            worker,
+            last_error: None,
+            _reporter: AbortOnDropHandle::new(reporter.spawn()),
+        };
+        task("tenancy.relay_import").repeat(relay, |relay| Box::pin(relay.run()))
+    }
+
+    async fn run(&mut self) -> TaskResult {
+        let error = serve(&self.tenancy, self.id, &self.worker).await.err().map(|error| error.message);
+        if error.is_some() && error != self.last_error {
+            tracing::info!(database = %self.id, error, "the import's relay starts again");
         }
-        let state = if follows { "following" } else { STALLED };
-        if reported.as_deref() != Some(state) && (follows || steady.elapsed() > STALLED_AFTER) {
-            let facts = [(IMPORT_STATE.to_owned(), state.to_owned())].into();
-            let _ = tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await;
+        self.last_error = error;
+        let is_open = self.tenancy.parts.gates.find(self.id).is_some_and(|gate| gate.report().is_open());
+        match &self.last_error {
+            Some(error) if is_open => Err(error.into()),
+            _ => Ok(NextRun::OnTrigger),
         }
     }
+}
+
+async fn report_state(
+    tenancy: &Tenancy,
+    id: DatabaseId,
+    worker: &Mutex<WorkerState>,
+    steady: &mut Instant,
+) -> TaskResult {
+    let reported = tenancy.map().database_fact(id, IMPORT_STATE).map(str::to_owned);
+    let follows = worker.lock().followed_at.is_some_and(|at| at.elapsed() < STEADY_AFTER);
+    if follows || reported.is_none() && !worker.lock().has_subscription {
+        *steady = Instant::now();
+    }
+    let state = if follows { "following" } else { STALLED };
+    if reported.as_deref() != Some(state) && (follows || steady.elapsed() > STALLED_AFTER) {
+        let facts = [(IMPORT_STATE.to_owned(), state.to_owned())].into();
+        if let Err(error) = tenancy.parts.map.propose(Command::SetDatabaseFacts { database: id, facts }).await
+        {
+            return error.retry_within(POLL);
+        }
+    }
+    Ok(NextRun::OnTrigger)
 }
 
 async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) -> Result<(), SqlError> {
@@ -113,7 +143,7 @@ async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) ->
     let (name, url): (String, String) = loop {
         match session.client.query_opt(find, &[&SUBSCRIPTION]).await.map_err(from_driver)? {
             Some(row) => break (row.get(0), row.get(1)),
-            None => sleep(POLL).await,
+            None => waiting("the subscription", sleep(POLL)).await,
         }
     };
     state.lock().has_subscription = true;
@@ -146,9 +176,11 @@ async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) ->
         inside.client.batch_execute(statements).await.map_err(from_driver)?;
     }
     drop(inside);
+    report_success();
 
     let (mut arrivals, mut open) = (select_all(listeners), FuturesUnordered::new());
     while !session.client.is_closed() && !session.was_cut_short() && hides_password == may_hide_password() {
+        progress();
         tokio::select! {
             Some((at, worker)) = arrivals.next(), if open.len() < MAX_CONNECTIONS => {
                 open.push(carry(worker.map_err(unavailable)?.0, &sources[at..], &session, state));

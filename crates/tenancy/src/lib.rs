@@ -26,6 +26,7 @@ pub mod purge;
 mod reconciler;
 mod requests;
 mod roles;
+mod routine_sync;
 mod service;
 mod spread;
 mod statements;
@@ -47,9 +48,9 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_p
     parts.peers.serve_requests(service::TenancyService(tenancy.clone()));
     let runtime = tokio::runtime::Handle::current();
     let agent = Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime });
-    tokio::spawn(stop.clone().run_until_cancelled_owned(grants::run(tenancy.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(passwords::run(tenancy.clone())));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(reconciler::run(tenancy)));
+    grants::start(&tenancy, stop);
+    passwords::task(tenancy.clone(), stop).spawn();
+    reconciler::task(tenancy, stop).spawn();
     agent
 }
 

@@ -9,34 +9,57 @@ use quorate_model::access::Verifier;
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
 use quorate_model::{AccessCommand, Command, Database, DatabaseId, Facts, SqlError};
 use quorate_proxy::{Gate, scram};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 const PAUSE: Duration = Duration::from_millis(100);
-const RETRY_PAUSE: Duration = Duration::from_millis(400);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often databases are looked at while their servers create none.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 const AT_ONCE: usize = 8;
 
-/// Runs until it is dropped.
-pub async fn run(tenancy: Arc<Tenancy>) {
-    let (handle, node) = (&tenancy.parts.map, tenancy.parts.peers.me());
-    let (mut watch, mut next_round) = (handle.watch(), Instant::now() + LOOK_EVERY);
-    // Whether a sync of each primary is due. It stays due until it succeeds.
-    let (mut syncs, mut seen_id) = (BTreeMap::<DatabaseId, bool>::new(), handle.last_known().last_id);
-    loop {
-        let map = watch.borrow_and_update().clone();
-        let is_round = Instant::now() >= next_round;
+pub fn task(tenancy: Arc<Tenancy>, stop: &CancellationToken) -> TaskFuture {
+    let rounds = PasswordRounds {
+        next_round: Instant::now() + LOOK_EVERY,
+        syncs: BTreeMap::new(),
+        seen_id: tenancy.map().last_id,
+    };
+    Task::new("tenancy.sync_passwords")
+        .on_change("map", tenancy.parts.map.watch())
+        .every(LOOK_EVERY)
+        .min_pause(PAUSE)
+        .backoff(Backoff::new(PAUSE, RETRY_PAUSE))
+        .until(stop)
+        .repeat((tenancy, rounds), |(tenancy, rounds)| Box::pin(rounds.run(tenancy)))
+}
+
+struct PasswordRounds {
+    next_round: Instant,
+    /// Whether a sync of each primary is due. It stays due until it succeeds.
+    syncs: BTreeMap<DatabaseId, bool>,
+    seen_id: u64,
+}
+
+impl PasswordRounds {
+    async fn run(&mut self, tenancy: &Tenancy) -> TaskResult {
+        let PasswordRounds { next_round, syncs, seen_id } = self;
+        let node = tenancy.parts.peers.me();
+        let map = tenancy.parts.map.watch().borrow().clone();
+        let is_round = Instant::now() >= *next_round;
         if is_round {
-            next_round = Instant::now() + LOOK_EVERY;
+            *next_round = Instant::now() + LOOK_EVERY;
         }
-        let new = map.databases.keys_from(DatabaseId(seen_id + 1)).filter_map(|id| map.databases.get(&id));
+        let new = map.databases.keys_from(DatabaseId(*seen_id + 1)).filter_map(|id| map.databases.get(&id));
         let grown = BTreeSet::from_iter(new.map(|database| database.server));
-        seen_id = map.last_id;
-        let here = Vec::from_iter(map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)));
-        let known = std::mem::take(&mut syncs);
+        *seen_id = map.last_id;
+        let here = Vec::from_iter(
+            map.databases.on_node(node).filter(|d| d.primary_node() == Some(node) && !d.is_asleep()),
+        );
+        let known = std::mem::take(syncs);
         let mut steps = Vec::new();
         for database in here {
             let is_due = known.get(&database.id).copied().unwrap_or(true)
@@ -45,19 +68,27 @@ pub async fn run(tenancy: Arc<Tenancy>) {
                 || map.is_password_due(database.id);
             syncs.insert(database.id, is_due);
             if is_due {
-                steps.push(follow_in_turn(&tenancy, database.id));
+                steps.push(follow_in_turn(tenancy, database.id));
             }
         }
         let mut steps = futures::stream::iter(steps).buffer_unordered(AT_ONCE);
         while let Some(done) = steps.next().await {
+            progress();
             syncs.extend(done.map(|database| (database, false)));
         }
-        let is_pending = syncs.values().any(|is_due| *is_due);
-        tokio::time::sleep(PAUSE).await;
-        let until = if is_pending { Instant::now() + RETRY_PAUSE } else { next_round };
-        if matches!(tokio::time::timeout_at(until, watch.changed()).await, Ok(Err(_))) {
-            return;
+        let is_unset = |id: DatabaseId| {
+            let is_open = tenancy.parts.gates.find(id).is_some_and(|gate| gate.report().is_open());
+            is_open && map.is_password_due(id) && !map.databases[&id].is_read_only()
+        };
+        let pending = Vec::from_iter(syncs.iter().filter(|(_, is_due)| **is_due).map(|(id, _)| *id));
+        if let Some(id) = pending.iter().find(|id| is_unset(**id)) {
+            return Err(format!(
+                "the admin login's password is not set yet in {}",
+                map.full_name(&map.databases[id])
+            )
+            .into());
         }
+        Ok(NextRun::Within(if pending.is_empty() { *next_round - Instant::now() } else { RETRY_PAUSE }))
     }
 }
 

@@ -141,6 +141,9 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         return Err(SqlError::unavailable("the admin login's password cannot be read or set"));
     }
     *gate.sync_trouble.lock() = locked.first().map(|role| format!("a transaction holds role {role:?}"));
+    if !locked.is_empty() {
+        tenancy.found_locked_role.notify_one();
+    }
     outcome.warnings.extend(locked.first().map(|role| locked_role(role, &database.name)));
     let refusal = state.refusal.take_if(|_| is_session);
     outcome.error = refusal.filter(|(_, at)| at.elapsed() < REFUSAL_LIFE).map(|(refusal, _)| refusal);

@@ -10,6 +10,7 @@ use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
 use quorate_proxy::{BackendActivity, BackendInterruption, InstanceActivity};
 use quorate_reconfig_agent::instance::DiskUse;
+use quorate_tasks::{NextRun, TaskResult};
 use quorate_throttle::{Level, Mode, Resource, Verdict};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,11 +39,20 @@ pub struct BackendWatch {
     /// When the mode began, and the database's size when it was last looked at.
     restricted: Option<(Instant, u64)>,
     last_fault: String,
+    /// Whether the current step has had a fault.
+    has_failed: bool,
 }
 
 impl BackendWatch {
+    pub async fn run(&mut self, watched: &Watched) -> TaskResult {
+        let Some(round) = watched.round() else { return Ok(NextRun::Never) };
+        self.has_failed = false;
+        let pause = self.step(watched, &round).await;
+        if self.has_failed { Err(self.last_fault.as_str().into()) } else { Ok(NextRun::Within(pause)) }
+    }
+
     /// Returns the pause until the next step.
-    pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
+    async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let objective = round.tenant.objective;
         let disk_use = DiskUse {
             temp_file_bytes: objective.get(Term::TempFiles),
@@ -271,6 +281,7 @@ impl BackendWatch {
     /// Once, while it stays the same.
     fn log_fault(&mut self, round: &WatchRound, what: &str, error: &dyn std::fmt::Display) {
         let fault = format!("{what}: {error}");
+        self.has_failed = true;
         if fault != self.last_fault {
             tracing::warn!(database = round.tenant.name, "{fault}");
             self.last_fault = fault;

@@ -3,9 +3,11 @@
 use super::{PACE, WatchRound, Watched};
 use crate::machine;
 use quorate_reconfig_agent::instance::PostmasterState;
+use quorate_tasks::{NextRun, TaskResult, waiting};
 use quorate_throttle::process::{self, ProcessRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// A worker runs outside its tenant's limits until it is found: soon if there have just been others.
@@ -18,8 +20,10 @@ const COST_DIVISOR: u32 = 50;
 /// A parallel hash table doubles within milliseconds. When the machine's shared memory grows by this, sessions are measured.
 const NOTABLE_GROWTH: u64 = 4 << 20;
 
-#[derive(Default)]
-struct ChildWatch {
+pub struct ChildWatch {
+    process: watch::Receiver<PostmasterState>,
+    /// How long the next run waits at most.
+    pause: Duration,
     roles: BTreeMap<u32, ProcessRole>,
     saw_worker: Option<Instant>,
     /// The most since sessions were last measured.
@@ -27,27 +31,41 @@ struct ChildWatch {
     took: Duration,
 }
 
-pub async fn run(watched: &Watched) {
-    let (mut watch, mut process) = (ChildWatch::default(), watched.instance.process());
-    while let Some(round) = watched.round() {
-        let postmaster = match *process.borrow_and_update() {
+impl ChildWatch {
+    pub fn new(watched: &Watched) -> ChildWatch {
+        ChildWatch {
+            process: watched.instance.process(),
+            pause: Duration::ZERO,
+            roles: BTreeMap::new(),
+            saw_worker: None,
+            free_shared_memory: 0,
+            took: Duration::ZERO,
+        }
+    }
+
+    /// The gate may be replaced, so each run waits for the current one's signal itself.
+    pub async fn run(&mut self, watched: &Watched) -> TaskResult {
+        let Some(WatchRound { gate, .. }) = watched.round() else { return Ok(NextRun::Never) };
+        if !self.pause.is_zero() {
+            tokio::select! {
+                () = waiting("a new backend", sleep(self.pause)) => {}
+                () = gate.backend_added.notified() => {}
+                Ok(()) = self.process.changed() => {}
+            }
+        }
+        let Some(round) = watched.round() else { return Ok(NextRun::Never) };
+        let postmaster = match *self.process.borrow_and_update() {
             PostmasterState::Starting { pid }
             | PostmasterState::Running { pid }
             | PostmasterState::Hung { pid } => Some(pid),
             _ => None,
         };
-        let pause = watch.step(watched, &round, postmaster);
-        let least = WORKER_PACE.max(COST_DIVISOR * watch.took).min(PACE);
-        sleep(least).await;
-        tokio::select! {
-            () = sleep(pause.saturating_sub(least)) => {}
-            () = round.gate.backend_added.notified() => {}
-            Ok(()) = process.changed() => {}
-        }
+        let pause = self.step(watched, &round, postmaster);
+        let least = WORKER_PACE.max(COST_DIVISOR * self.took).min(PACE);
+        self.pause = pause.saturating_sub(least);
+        Ok(NextRun::Within(least))
     }
-}
 
-impl ChildWatch {
     /// Returns the pause until the next step.
     fn step(&mut self, watched: &Watched, round: &WatchRound, postmaster: Option<u32>) -> Duration {
         let (began, gate) = (std::time::Instant::now(), &round.gate);

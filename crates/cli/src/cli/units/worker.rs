@@ -10,6 +10,7 @@ use crate::cli::trust::{BoundChannel, tls_config};
 use anyhow::{Context, anyhow};
 use quorate_admin::language::quote;
 use quorate_config::address::HostPort;
+use quorate_tasks::Backoff;
 use quorate_units::{InstanceState, UnitInstance, UnitStep};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tokio_rustls::TlsConnector;
 
 /// Failures in a row without progress. The pause doubles, to half a minute in all.
 const MAX_FAILURES: u32 = 7;
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(16));
 /// A plan that is still not empty after so many rounds never will be.
 const MAX_ROUNDS: u32 = 4;
 /// A login may wait for a wake or a failover.
@@ -119,8 +120,8 @@ impl<'a> UnitWorker<'a> {
                     if failures == 2 {
                         say(&format!("{}: {:#}; trying again", goal.server(), failure.error));
                     }
-                    sleep(FIRST_PAUSE * 2u32.pow(failures)).await;
                     failures += 1;
+                    sleep(BACKOFF.delay_after(failures)).await;
                 }
             }
         }
