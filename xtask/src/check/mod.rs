@@ -5,6 +5,7 @@ mod jobs;
 mod links;
 mod modules;
 mod names;
+mod phases;
 mod rules;
 pub mod sources;
 
@@ -20,6 +21,7 @@ pub fn run() -> anyhow::Result<()> {
         crates::not_unified(&edges),
         modules::cycles(&sources),
         names::duplicates(&sources),
+        phases::named_by_management(&sources),
         rules::problems(&sources),
         jobs::problems(&JobTable::read()?, &sources, |path| root.join(path).exists()),
         links::dead(&sources, |path| root.join(path).exists()),
