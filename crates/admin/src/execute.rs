@@ -1,9 +1,10 @@
-//! The only way to run a statement: with the check of its role and feature, its audit record and its time limit.
+//! The only way to run a statement: with the check of its role, feature and life-cycle rule, its audit record and its time limit.
 
 use crate::audit::{self, AuditLog};
 use crate::auth::AdminCaller;
 use crate::context::AdminContext;
 use crate::language::lexer::AdminToken;
+use crate::lifecycle_check;
 use crate::parser::{self, ParsedStatement};
 use crate::permission::Permission;
 use crate::result::StatementResult;
@@ -120,9 +121,13 @@ impl Executor {
                 if feature.is_some() {
                     session.current_map().await?.require(feature, "this statement")?;
                 }
+                let admitted = async {
+                    lifecycle_check::admit(&session, parsed).await?;
+                    parsed.statement.run(&session).await
+                };
                 tokio::select! {
                     biased;
-                    result = parsed.statement.run(&session) => result,
+                    result = admitted => result,
                     error = self.until_revoked(caller), if !parsed.statement.revokes_logins() => {
                         Err(error.detail("The statement was interrupted, and may have taken effect."))
                     }

@@ -16,6 +16,8 @@ mod identity;
 pub mod inspection;
 pub mod isolation;
 pub mod language;
+pub mod lifecycle;
+mod lifecycle_check;
 pub mod parser;
 pub mod permission;
 mod plan_outcome;
@@ -32,6 +34,7 @@ pub mod statement;
 pub mod statements;
 pub mod timestamp;
 pub mod unlogged;
+mod wake;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;

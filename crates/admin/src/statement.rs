@@ -3,6 +3,7 @@
 use super::auth::AdminCaller;
 use super::context::AdminContext;
 use super::fleet;
+use super::lifecycle::LifecycleRule;
 use super::permission::Permission;
 use super::result::{Column, StatementResult};
 use futures::future::BoxFuture;
@@ -33,6 +34,11 @@ pub trait AdminStatement: Debug + Send + Sync {
         of_spec
     }
 
+    /// For a form of a statement that needs another rule than the table of statements gives.
+    fn lifecycle_rule(&self, of_table: LifecycleRule) -> LifecycleRule {
+        of_table
+    }
+
     /// Such a statement may revoke its own caller, and must then still finish.
     fn revokes_logins(&self) -> bool {
         false
@@ -51,6 +57,9 @@ pub type SharedStatement = Arc<dyn DynStatement>;
 pub trait DynStatement: Debug + Send + Sync {
     fn columns(&self) -> &'static [Column];
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission;
+    fn lifecycle_rule(&self, of_table: LifecycleRule) -> LifecycleRule {
+        of_table
+    }
     fn revokes_logins(&self) -> bool;
     fn run<'a>(&'a self, session: &'a StatementContext) -> BoxFuture<'a, Result<StatementResult, SqlError>>;
 }
@@ -62,6 +71,10 @@ impl<S: AdminStatement> DynStatement for S {
 
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
         AdminStatement::permission(self, of_spec, caller)
+    }
+
+    fn lifecycle_rule(&self, of_table: LifecycleRule) -> LifecycleRule {
+        AdminStatement::lifecycle_rule(self, of_table)
     }
 
     fn revokes_logins(&self) -> bool {

@@ -23,6 +23,9 @@ pub struct TokenCursor<'a> {
     role: OperatorRole,
     /// One for each token. A value is secret unless the statement's parser says otherwise.
     exposures: Vec<Exposure>,
+    /// The first database that the statement names.
+    pub(crate) first_database: Option<DatabaseName>,
+    pub(crate) idempotency_key: Option<String>,
 }
 
 impl<'a> TokenCursor<'a> {
@@ -38,6 +41,8 @@ impl<'a> TokenCursor<'a> {
             end,
             role: OperatorRole::Viewer,
             exposures: lexemes.iter().map(exposure).collect(),
+            first_database: None,
+            idempotency_key: None,
         }
     }
 
@@ -114,6 +119,15 @@ impl<'a> TokenCursor<'a> {
 
     /// `s` or `s.d`. One parameter may hold both names.
     pub fn server_or_database(&mut self, what: &str) -> Result<(String, Option<String>), SqlError> {
+        let (server, database) = self.read_names(what)?;
+        if self.first_database.is_none() {
+            self.first_database =
+                database.clone().map(|database| DatabaseName { server: server.clone(), database });
+        }
+        Ok((server, database))
+    }
+
+    fn read_names(&mut self, what: &str) -> Result<(String, Option<String>), SqlError> {
         if let Some((server, database)) = self.peek_bound().and_then(|whole| whole.split_once('.')) {
             self.skip_public();
             return Ok((server.to_owned(), Some(database.to_owned())));
@@ -206,6 +220,7 @@ impl<'a> TokenCursor<'a> {
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(SqlError::invalid_name(format!("a key has 1 to {MAX_KEY} bytes")));
         }
+        self.idempotency_key = Some(key.clone());
         Ok(Some(key))
     }
 

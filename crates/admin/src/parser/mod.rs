@@ -3,12 +3,13 @@
 
 use crate::language::cursor::{Exposure, TokenCursor, not_sql};
 use crate::language::lexer::{self, AdminToken, Lexeme};
+use crate::lifecycle::{LifecycleRule, rules};
 use crate::permission::Permission;
 use crate::result::Column;
 use crate::secrets::recorded_text;
 use crate::statement::SharedStatement;
-use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, driver_settings};
-use quorate_model::SqlError;
+use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, driver_settings, rule_of};
+use quorate_model::{DatabaseName, SqlError};
 use quorate_proxy::sql::secrets::HIDDEN;
 use std::collections::BTreeSet;
 
@@ -19,6 +20,10 @@ pub const MAX_STATEMENTS: usize = 64;
 pub struct ParsedStatement {
     pub(crate) statement: SharedStatement,
     of_spec: Permission,
+    pub(crate) lifecycle: LifecycleRule,
+    /// The database whose state the rule is applied to.
+    pub(crate) database: Option<DatabaseName>,
+    pub(crate) key: Option<String>,
     /// What records show of the statement, unless it has succeeded.
     pub text: String,
     pub(crate) accepted_text: String,
@@ -70,7 +75,7 @@ fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<Pars
     }
     let parsed = |lexemes| {
         let mut cursor = TokenCursor::new(lexemes);
-        let (statement, of_spec) = parse_one(table, &mut cursor).map_err(|error| {
+        let (statement, of_spec, rule) = parse_one(table, &mut cursor).map_err(|error| {
             match parse_one(PGBOUNCER_STATEMENTS, &mut TokenCursor::new(lexemes)) {
                 Ok(_) => error.hint("That is a statement of the database pgbouncer, on this same port."),
                 Err(_) => error,
@@ -78,7 +83,10 @@ fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<Pars
         })?;
         let text = recorded_text(lexemes, cursor.exposures(), Exposure::Public);
         let accepted_text = recorded_text(lexemes, cursor.exposures(), Exposure::IfAccepted);
-        Ok(ParsedStatement { statement, of_spec, text, accepted_text })
+        let lifecycle = statement.lifecycle_rule(rule);
+        let database = cursor.first_database;
+        let key = cursor.idempotency_key;
+        Ok(ParsedStatement { statement, of_spec, lifecycle, database, key, text, accepted_text })
     };
     statements.into_iter().map(parsed).collect()
 }
@@ -113,7 +121,7 @@ pub(crate) fn refused_text(table: &[StatementSpec], query: &str, values: &[Admin
 fn parse_one(
     table: &[StatementSpec],
     cursor: &mut TokenCursor<'_>,
-) -> Result<(SharedStatement, Permission), SqlError> {
+) -> Result<(SharedStatement, Permission, LifecycleRule), SqlError> {
     let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {
@@ -121,7 +129,7 @@ fn parse_one(
             let statement = (spec.parse)(cursor)?;
             cursor.end()?;
             let role = spec.permission.role.max(cursor.required_role());
-            return Ok((statement, Permission { role, ..spec.permission }));
+            return Ok((statement, Permission { role, ..spec.permission }, rule_of(spec)));
         }
         let word = cursor.peek_word().unwrap_or_default();
         let matching: Vec<&StatementSpec> =
@@ -132,7 +140,7 @@ fn parse_one(
                 && candidates.iter().all(|s| s.words[0] == "SHOW")
                 && driver_settings::is_known(word)
             {
-                return Ok((driver_settings::parse(cursor)?, Permission::VIEWER));
+                return Ok((driver_settings::parse(cursor)?, Permission::VIEWER, rules::NO_DATABASE));
             }
             return Err(unknown_statement(cursor, &candidates, depth));
         }

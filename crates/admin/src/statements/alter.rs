@@ -5,6 +5,7 @@ use super::refresh_collation::RefreshCollation;
 use super::{StatementSpec, archive_settings, objective};
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::{SettingChanges, read_budget, read_changes};
+use crate::lifecycle::{LifecycleRule, rules};
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, SharedStatement, StatementContext};
@@ -168,6 +169,14 @@ pub struct AlterSettings {
 }
 
 impl AdminStatement for AlterSettings {
+    fn lifecycle_rule(&self, of_table: LifecycleRule) -> LifecycleRule {
+        // Each region has its own settings for backups.
+        let is_regional = self.changes.iter().any(|(setting, _)| {
+            setting.group == SettingGroup::Backups && setting.has_own_command(SettingScope::Database)
+        });
+        if is_regional { rules::UNLESS_DROPPED } else { of_table }
+    }
+
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (before, AlterSettings { owner: name, changes, parameters, is_all }) =
             (session.current_map().await?, self);

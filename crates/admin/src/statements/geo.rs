@@ -387,9 +387,6 @@ impl AdminStatement for DrillDatabase {
         } else if map.database_named(&self.source.server, &self.name).is_some() {
             let taken = CommandError::AlreadyExists(format!("database \"{}\"", self.name));
             return Err(SqlError::from(taken).hint("Drop the earlier drill, or give another name with AS."));
-        } else if !source.is_following() {
-            return Err(SqlError::wrong_state(format!("{} is not a copy of another region's", self.source))
-                .hint("Run a drill in the region that follows; SHOW GEO tells which that is."));
         }
         let name = DatabaseName { server: self.source.server.clone(), database: self.name.clone() };
         let special = SpecialNeeds {

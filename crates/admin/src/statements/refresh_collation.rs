@@ -1,5 +1,6 @@
 //! `ALTER DATABASE … REFRESH COLLATION VERSION`: the operator states that the indexes fit the primary's libraries.
 
+use crate::lifecycle::{LifecycleRule, rules};
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{Command, DatabaseName, SqlError, lookup};
@@ -8,6 +9,10 @@ use quorate_model::{Command, DatabaseName, SqlError, lookup};
 pub struct RefreshCollation(pub DatabaseName);
 
 impl AdminStatement for RefreshCollation {
+    fn lifecycle_rule(&self, _: LifecycleRule) -> LifecycleRule {
+        rules::REFRESH_COLLATION
+    }
+
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;

@@ -4,14 +4,14 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
+use crate::wake;
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
 use quorate_model::{Command, Database, DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(15);
-const POLL: Duration = Duration::from_millis(200);
 
 pub const SLEEP: StatementSpec = StatementSpec {
     words: &["SLEEP", "DATABASE"],
@@ -41,14 +41,9 @@ struct SleepDatabase(DatabaseName);
 
 impl AdminStatement for SleepDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, mut maps) = (session.current_map().await?, session.context.map_watch());
+        let map = session.context.map();
+        let mut maps = session.context.map_watch();
         let before = lookup::database(&map, &self.0)?;
-        if before.is_following() {
-            return Err(SqlError::wrong_state(format!(
-                "another region owns {}, and its copies here do not sleep",
-                self.0
-            )));
-        }
         if before.is_asleep() {
             return Ok(StatementResult::Done("SLEEP DATABASE"));
         }
@@ -83,31 +78,8 @@ struct WakeDatabase(DatabaseName);
 
 impl AdminStatement for WakeDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (mut maps, until) = (session.context.map_watch(), Instant::now() + PATIENCE);
         session.current_map().await?;
-        loop {
-            let map = maps.borrow_and_update().clone();
-            let database = lookup::database(&map, &self.0)?;
-            if database.is_settled() || database.is_following() {
-                return Ok(StatementResult::Done("WAKE DATABASE"));
-            }
-            if Instant::now() >= until {
-                let full = map.node_without_room(database).filter(|_| database.is_asleep());
-                return Err(match full {
-                    Some(node) => SqlError::out_of_memory(format!(
-                        "{} has no memory for another awake database",
-                        map.name_of(node)
-                    ))
-                    .hint("Those that are awake are in use. Try again, add nodes, or raise awake_memory."),
-                    None => SqlError::wrong_state(format!("{} is {}", self.0, database.phase.name()))
-                        .hint("See SHOW STATUS."),
-                });
-            }
-            // Somebody else may be first.
-            if let Some(wake) = map.wake(database, WakeCause::Use, session.context.now_ms()) {
-                let _ = session.propose(wake).await;
-            }
-            let _ = timeout(POLL, maps.changed()).await;
-        }
+        wake::until_awake(session, &self.0, WakeCause::Use, PATIENCE).await?;
+        Ok(StatementResult::Done("WAKE DATABASE"))
     }
 }

@@ -133,7 +133,7 @@ impl AdminStatement for DropSlot {
         };
         let closed = |why: String| {
             SqlError::unavailable(format!("the slots of {} cannot be changed now: {why}", self.database))
-                .hint("Wake it if it sleeps, and try again.")
+                .hint("Try again once SHOW DATABASES shows it as open.")
         };
         if !map.is_logical(database) {
             return Err(missing());

@@ -79,9 +79,9 @@ impl AdminStatement for GrantSuperuser {
             });
         }
         let Some(node) = database.primary_node().and_then(|node| map.nodes.get(&node)) else {
-            return Err(SqlError::wrong_state(format!("{name} has no primary now")).hint(
-                if database.is_asleep() { "Run WAKE DATABASE first." } else { "See EXPLAIN FAILOVER." },
-            ));
+            return Err(
+                SqlError::wrong_state(format!("{name} has no primary now")).hint("See EXPLAIN FAILOVER.")
+            );
         };
         if node.id != session.context.node() {
             let message =

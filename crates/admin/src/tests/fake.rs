@@ -70,6 +70,10 @@ impl FakeCluster {
         Ok(applied)
     }
 
+    pub fn set_map(&self, map: PartitionMap) {
+        self.map.send_replace(Arc::new(map));
+    }
+
     /// Runs a forced recovery to completion.
     pub fn recover(&self, coordinator: NodeId, survivor: ReplicaId, quarantined: BTreeSet<ReplicaId>) {
         let database = self.map.borrow().databases_called("app").next().unwrap().id;

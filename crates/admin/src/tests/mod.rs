@@ -5,6 +5,7 @@
 mod availability;
 mod fake;
 mod fleet;
+mod lifecycle;
 mod majors;
 mod membership;
 mod objectives;

@@ -40,12 +40,19 @@ pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Da
     map.database_named(&name.server, &name.database).ok_or_else(|| {
         let full = name.to_string();
         if map.tenants.dropped.values().any(|kept| map.full_name(&kept.record) == full) {
-            let hint = format!("It was dropped. UNDROP DATABASE {full} brings it back; PURGE DATABASE {full} deletes its data.");
-            return SqlError::from(CommandError::NoSuchDatabase(full)).hint(hint);
+            return was_dropped(full);
         }
         let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
         with_suggestion(CommandError::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
     })
+}
+
+/// The error for the full name of a database that is kept after its drop.
+pub fn was_dropped(name: String) -> SqlError {
+    let hint = format!(
+        "It was dropped. UNDROP DATABASE {name} brings it back; PURGE DATABASE {name} deletes its data."
+    );
+    SqlError::from(CommandError::NoSuchDatabase(name)).hint(hint)
 }
 
 /// The database that a statement targets. A repeated key resolves to the original target, which may have been

@@ -3,6 +3,7 @@
 mod syntax;
 
 use super::restored_settings;
+use crate::lifecycle::{LifecycleRule, rules};
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, SharedStatement, StatementContext};
@@ -126,6 +127,13 @@ pub(super) async fn prepare(
 struct RunRestore(RestoreRequest);
 
 impl AdminStatement for RunRestore {
+    fn lifecycle_rule(&self, of_table: LifecycleRule) -> LifecycleRule {
+        match self.0.goal {
+            RestoreGoal::InPlace | RestoreGoal::Recovery => rules::RESTORE_IN_PLACE,
+            RestoreGoal::New(_) | RestoreGoal::Unnamed => of_table,
+        }
+    }
+
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
