@@ -12,6 +12,7 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session_handle::{BackendId, SessionHandle};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
+use quorate_tasks::spawn_once;
 use quorate_transport::{Service, encode};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -161,7 +162,8 @@ impl CancelRegistry {
     async fn cancel_backend(&self, backend: BackendId) {
         if backend.node == self.peers.me() {
             if let Some(gate) = self.gates.find(backend.database) {
-                let cancelling = tokio::spawn(async move { gate.cancel(backend.pid, backend.secret).await });
+                let cancelling =
+                    spawn_once("proxy.cancel", async move { gate.cancel(backend.pid, backend.secret).await });
                 // The task continues after the timeout.
                 let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
             }

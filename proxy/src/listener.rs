@@ -16,6 +16,7 @@ use crate::traffic::TRAFFIC_PERIOD_S;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
+use quorate_tasks::{NextRun, Task, TaskError, begin_run};
 use quorate_throttle::SessionLimiter;
 use quorate_transport::{Peers, Service, StreamKind};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -75,7 +76,10 @@ impl Proxy {
                 priority::begin_worker();
                 set_worker(number);
                 busy_poll::begin_worker(number, shared.config.busy_poll);
-                runtime.block_on(work(shared, listener, number == 0));
+                let task =
+                    Task::new("proxy.accept").subject(format!("worker {number}")).woken_by("connection");
+                runtime
+                    .block_on(task.critical_with_result(work(shared, listener, number == 0)).into_future());
                 runtime.shutdown_background();
             })?);
         }
@@ -170,29 +174,43 @@ pub fn build_context(
 /// Starts the per-node tasks: following the map, auditing gates, reporting failed logins, averaging traffic and
 /// sweeping pools.
 pub fn spawn_background_tasks(shared: &Arc<ProxyContext>) {
-    let (routes, map, stop) = (Arc::clone(&shared.sessions), shared.map.clone(), shared.stop.clone());
     shared.gates.allow_early_reads();
     crate::cron::task(shared).spawn();
-    tokio::spawn(audit::run(Arc::clone(&shared.gates), map.clone(), stop.clone()));
-    tokio::spawn(async move { routes.run(map, stop).await });
-    let reporting = Arc::clone(shared);
-    tokio::spawn(async move { reporting.door.report_failures(|| Arc::clone(&reporting.map.borrow())).await });
-    let counting = Arc::clone(shared);
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(Duration::from_secs(TRAFFIC_PERIOD_S)).await;
-            let map = Arc::clone(&counting.map.borrow());
-            counting.traffic.end_period(|database| map.databases.get(&database).is_some());
-        }
+    audit::start(&shared.gates, &shared.map, &shared.stop);
+    let context = Arc::clone(shared);
+    let following = async move { context.sessions.run(context.map.clone(), context.stop.clone()).await };
+    Task::new("proxy.follow_primaries").woken_by("map").critical_until_done(following).spawn();
+    let map = shared.map.clone();
+    shared.door.failure_reporter(move || Arc::clone(&map.borrow())).spawn();
+    spawn_periodic(
+        Task::new("proxy.average_traffic"),
+        Duration::from_secs(TRAFFIC_PERIOD_S),
+        shared,
+        |shared, map| {
+            shared.traffic.end_period(|database| map.databases.get(&database).is_some());
+        },
+    );
+    spawn_periodic(Task::new("proxy.sweep_pools"), SWEEP_EVERY, shared, |shared, map| {
+        shared.pools.sweep(map);
     });
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(SWEEP_EVERY).await;
-            let map = Arc::clone(&shared.map.borrow());
-            shared.pools.sweep(&map);
-        }
-    });
+}
+
+fn spawn_periodic(
+    task: Task,
+    period: Duration,
+    shared: &Arc<ProxyContext>,
+    run: fn(&ProxyContext, &PartitionMap),
+) {
+    task.first_run_after(period)
+        .every(period)
+        .repeat(Arc::clone(shared), move |shared| {
+            Box::pin(async move {
+                let map = Arc::clone(&shared.map.borrow());
+                run(shared, &map);
+                Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
 }
 
 fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
@@ -206,24 +224,28 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 }
 
 /// A worker's accept loop. The first worker also runs the background tasks.
-async fn work(shared: Arc<ProxyContext>, listener: std::net::TcpListener, is_first: bool) {
+async fn work(
+    shared: Arc<ProxyContext>,
+    listener: std::net::TcpListener,
+    is_first: bool,
+) -> Result<(), TaskError> {
     if is_first {
         spawn_background_tasks(&shared);
     }
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "a worker of the proxy cannot listen"),
-    };
+    let listener = TcpListener::from_std(listener)?;
     loop {
-        tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((tcp, peer)) => accept(&shared, tcp, peer),
-                Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            },
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
             () = shared.stop.cancelled() => break,
+        };
+        let run = begin_run();
+        match accepted {
+            Ok((tcp, peer)) => accept(&shared, tcp, peer),
+            Err(error) => {
+                tracing::warn!(%error, "a connection could not be accepted");
+                run.fail(error);
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
         }
     }
     drop(listener);
@@ -231,6 +253,7 @@ async fn work(shared: Arc<ProxyContext>, listener: std::net::TcpListener, is_fir
     while shared.sessions.sessions() > 0 && Instant::now() < until {
         tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
+    Ok(())
 }
 
 fn accept(shared: &Arc<ProxyContext>, tcp: TcpStream, peer: SocketAddr) {

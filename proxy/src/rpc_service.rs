@@ -8,6 +8,7 @@ use crate::session::context::ProxyContext;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_model::NodeId;
+use quorate_tasks::spawn_once;
 use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::{Arc, Weak};
 
@@ -37,7 +38,8 @@ impl Handler for ProxyService {
             ProxyRequest::CancelBackend { database, pid, secret } => {
                 if let Some(gate) = self.gates.find(database) {
                     // It may be held for a minute, and goes on without this call's place.
-                    let cancelling = tokio::spawn(async move { gate.cancel(pid, secret).await });
+                    let cancelling =
+                        spawn_once("proxy.cancel", async move { gate.cancel(pid, secret).await });
                     let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
                 }
                 ProxyResponse::Done

@@ -6,14 +6,14 @@
 use super::BackendConnection;
 use crate::config::FINAL_WRITE_DEADLINE;
 use crate::gate::GateView;
+use quorate_tasks::Backoff;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 
 /// Cancels are repeated: the client may have sent several statements, and a quorum wait is not cancelled.
-const FIRST_CANCEL_PAUSE: Duration = Duration::from_millis(100);
-const MAX_CANCEL_PAUSE: Duration = Duration::from_secs(30);
+const CANCEL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 const GATE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -49,11 +49,10 @@ impl AbandonedBackend {
             if !self.cancels {
                 return std::future::pending().await;
             }
-            let mut pause = FIRST_CANCEL_PAUSE;
+            let mut backoff = CANCEL_BACKOFF;
             loop {
                 cancel().await;
-                sleep(pause).await;
-                pause = MAX_CANCEL_PAUSE.min(2 * pause);
+                backoff.wait().await;
             }
         };
         tokio::select! {

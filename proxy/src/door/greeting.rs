@@ -90,7 +90,7 @@ impl Door {
     /// libpq does not show an error that comes before TLS, so only the log can tell.
     fn warn_of_balancer(&self, visitor: &Visitor, why: &str) {
         let mut told_at = self.balancer_told_at.lock();
-        if told_at.is_none_or(|at| at.elapsed() >= super::REPORT_EVERY) {
+        if told_at.is_none_or(|at| at.elapsed() >= super::failure_log::REPORT_EVERY) {
             *told_at = Some(Instant::now());
             let from = visitor.ip().map(|address| address.to_string());
             tracing::warn!(port = self.port, from, "a connection is refused: {why}");

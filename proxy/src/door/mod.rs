@@ -3,6 +3,7 @@
 //! Such a connection holds one of a limited number of places, has one deadline for all its steps, and can make the node
 //! buffer no more than a TLS handshake.
 
+mod failure_log;
 mod greeting;
 mod password;
 mod visitor;
@@ -13,10 +14,12 @@ pub use visitor::{LoginFailure, Visitor};
 
 use crate::config::{DoorRules, FINAL_WRITE_DEADLINE, LINGER};
 use crate::pipe::stream::Stream;
+use failure_log::FailureLog;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_model::PartitionMap;
-use quorate_throttle::{CancelGuesses, LoginAttempt, LoginFailures};
+use quorate_tasks::{Task, TaskFuture};
+use quorate_throttle::{CancelGuesses, LoginFailures};
 use quorate_transport::places::{Places, origin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +29,6 @@ use tokio::time::timeout;
 
 /// Input discarded after a session ends, before the socket is closed.
 const MAX_LINGER_BYTES: u64 = 1024 * 1024;
-const REPORT_EVERY: Duration = Duration::from_secs(60);
-/// Origins of failed logins in a line of the log.
-const NAMED_IN_LOG: usize = 10;
 
 pub struct Door {
     /// `client` or `admin`.
@@ -37,8 +37,8 @@ pub struct Door {
     places: Arc<Places>,
     /// For connections that are being told why they are turned away.
     farewells: Semaphore,
-    failures: Mutex<LoginFailures>,
-    has_failures: Notify,
+    failures: Arc<Mutex<LoginFailures>>,
+    has_failures: Arc<Notify>,
     balancer_told_at: Mutex<Option<tokio::time::Instant>>,
     cancel_guesses: Mutex<CancelGuesses>,
 }
@@ -75,24 +75,23 @@ impl Door {
         }
     }
 
-    /// Logs failed logins: the first at once, and then at most one line a minute. Runs until it is dropped.
+    /// The task that logs failed logins: the first at once, and then at most one line a minute.
+    pub fn failure_reporter(&self, map: impl Fn() -> Arc<PartitionMap> + Send + 'static) -> TaskFuture {
+        Task::new("proxy.log_failed_logins")
+            .subject(format!("{} port", self.port))
+            .on_notify("failed login", Arc::clone(&self.has_failures))
+            .repeat(FailureLog::new(self.port, Arc::clone(&self.failures)), move |log| {
+                Box::pin(std::future::ready(Ok(log.write_if_due(&map()))))
+            })
+    }
+
+    #[deprecated(note = "use `failure_reporter`")]
     pub async fn report_failures(&self, map: impl Fn() -> Arc<PartitionMap>) {
+        let mut log = FailureLog::new(self.port, Arc::clone(&self.failures));
         loop {
             self.has_failures.notified().await;
-            let (count, origins) = self.failures.lock().take_untold();
-            if count == 0 {
-                continue;
-            }
-            let map = map();
-            let describe = |(LoginAttempt { address, server, role }, times): &(LoginAttempt, u64)| {
-                let server =
-                    server.and_then(|id| map.servers.get(&id)).map(|server| format!(" of {}", server.name));
-                let address = address.map_or("an unknown address".to_owned(), |address| address.to_string());
-                format!("{times} as {role:?}{} from {address}", server.unwrap_or_default())
-            };
-            let named = Vec::from_iter(origins.iter().take(NAMED_IN_LOG).map(describe));
-            tracing::warn!(port = self.port, count, "logins have failed: {}", named.join(", "));
-            tokio::time::sleep(REPORT_EVERY).await;
+            tokio::time::sleep_until(log.due).await;
+            log.write_if_due(&map());
         }
     }
 }

@@ -6,72 +6,124 @@
 //! finding is logged and makes the gate strict until it is removed.
 
 use super::queries::WeakeningSetting;
-use super::{Gate, Gates};
-use quorate_model::PartitionMap;
+use super::{Gate, Gates, OpenGate};
+use quorate_model::{DatabaseId, PartitionMap};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, progress};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Ticks between audits of a database.
-const AUDIT_EVERY: u32 = 30;
-/// Interval between checks for newly opened gates.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const AUDIT_EVERY: Duration = Duration::from_secs(30);
+const AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// Audits that become due within this time share a run.
+const TIMER_GRAIN: Duration = Duration::from_secs(1);
 
 /// Follows the catalog of each gate that opens, and audits its database then and periodically, until `stop`.
-pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
-    // The audits have a loop of their own, because sessions wait for the catalog and a slow audit must not delay it.
-    let (open, mut to_audit) = watch::channel(Vec::new());
-    let follow = async {
-        let name_of = |gate: &Gate| map.borrow().databases.get(&gate.database()).map(|d| d.name.clone());
-        loop {
-            let all = gates.all().into_iter();
-            let now =
-                Vec::from_iter(all.filter_map(|gate| Some((gate.passing().ok()?, name_of(&gate)?, gate))));
-            now.iter().for_each(|(passing, name, gate)| gate.follow_catalog(name, passing));
-            open.send_replace(Vec::from_iter(
-                now.into_iter().map(|(passing, name, gate)| (passing.generation, name, gate)),
-            ));
-            let _ = tokio::time::timeout(POLL_INTERVAL, gates.opened.notified()).await;
-        }
-    };
-    let audit = async {
-        // By database: the generation that was audited last, and the ticks until the next time.
-        let mut audited: BTreeMap<_, (u64, u32)> = BTreeMap::new();
-        while to_audit.changed().await.is_ok() {
-            let (now, before) = (to_audit.borrow_and_update().clone(), std::mem::take(&mut audited));
-            for (generation, name, gate) in now {
-                let left = match before.get(&gate.database()) {
-                    Some(&(last, left)) if last == generation && left > 0 => left - 1,
-                    _ => {
-                        gate.audit(&name).await;
-                        // Autovacuum runs a tenant's code without any session.
-                        if let Err(error) = gate.prepare(generation).await {
-                            tracing::info!(database = %gate.database(), why = error.message, "the daemon's functions could not be checked");
-                        }
-                        AUDIT_EVERY
-                    }
-                };
-                audited.insert(gate.database(), (generation, left));
+pub fn start(gates: &Arc<Gates>, map: &watch::Receiver<Arc<PartitionMap>>, stop: &CancellationToken) {
+    let source = NamedGates { gates: Arc::clone(gates), map: map.clone() };
+    let (followed, to_audit) = watch::channel(());
+    Task::new("proxy.follow_gates")
+        .on_notify("gate opened", Arc::clone(&gates.opened))
+        .on_change("map", map.clone())
+        .until(stop)
+        .repeat(source.clone(), move |source| {
+            for (gate, passing, name) in source.open() {
+                gate.follow_catalog(&name, &passing);
             }
+            followed.send_replace(());
+            Box::pin(async { Ok(NextRun::OnTrigger) })
+        })
+        .spawn();
+    // The audits have a task of their own, because sessions wait for the catalog and a slow audit must not delay it.
+    Task::new("proxy.audit_settings")
+        .on_change("gate opened", to_audit)
+        .woken_by("timer")
+        .backoff(Backoff::new(Duration::from_millis(20), TIMER_GRAIN))
+        .until(stop)
+        .repeat(SettingsAuditor { source, audits: BTreeMap::new() }, |auditor| Box::pin(auditor.run()))
+        .spawn();
+}
+
+#[derive(Clone)]
+struct NamedGates {
+    gates: Arc<Gates>,
+    map: watch::Receiver<Arc<PartitionMap>>,
+}
+
+impl NamedGates {
+    /// The open gates, each with its database's name.
+    fn open(&self) -> Vec<(Arc<Gate>, OpenGate, String)> {
+        let map = Arc::clone(&self.map.borrow());
+        let if_open = |gate: Arc<Gate>| {
+            let passing = gate.passing().ok()?;
+            let name = map.databases.get(&gate.database())?.name.clone();
+            Some((gate, passing, name))
+        };
+        self.gates.all().into_iter().filter_map(if_open).collect()
+    }
+}
+
+struct SettingsAuditor {
+    source: NamedGates,
+    audits: BTreeMap<DatabaseId, LastAudit>,
+}
+
+struct LastAudit {
+    generation: u64,
+    next_due: Instant,
+    error: Option<String>,
+}
+
+impl SettingsAuditor {
+    /// Fails while the last audit of any open gate has failed.
+    async fn run(&mut self) -> TaskResult {
+        let mut earlier = std::mem::take(&mut self.audits);
+        for (gate, passing, name) in self.source.open() {
+            let audit = match earlier.remove(&gate.database()) {
+                Some(last) if last.generation == passing.generation && Instant::now() < last.next_due => last,
+                _ => audit_and_prepare(&gate, passing.generation, &name).await,
+            };
+            self.audits.insert(gate.database(), audit);
         }
-    };
-    stop.run_until_cancelled(futures::future::join(follow, audit)).await;
+        if let Some(error) = self.audits.values().find_map(|audit| audit.error.as_ref()) {
+            return Err(error.into());
+        }
+        let next_due = self.audits.values().map(|audit| audit.next_due).min();
+        Ok(next_due
+            .map_or(NextRun::OnTrigger, |due| NextRun::Within((due - Instant::now()).max(TIMER_GRAIN))))
+    }
+}
+
+async fn audit_and_prepare(gate: &Gate, generation: u64, name: &str) -> LastAudit {
+    let audited = gate.try_audit(name).await;
+    // Autovacuum runs a tenant's code without any session.
+    let prepared = gate.prepare(generation).await.map_err(|error| {
+        tracing::info!(database = %gate.database(), why = error.message, "the daemon's functions could not be checked");
+        format!("the daemon's functions in {} could not be checked: {}", gate.database(), error.message)
+    });
+    progress();
+    let error = audited.and(prepared).err();
+    let pause = if error.is_some() { AFTER_FAILURE } else { AUDIT_EVERY };
+    LastAudit { generation, next_due: Instant::now() + pause, error }
 }
 
 impl Gate {
     /// Audits the database `name`. On failure the previous result stays in force.
     pub async fn audit(&self, name: &str) {
-        let Ok(passing) = self.passing() else { return };
-        let findings = match self.queries.weakening_settings(&passing.socket, name).await {
-            Ok(findings) => findings,
-            Err(error) => {
-                return tracing::info!(database = %self.database(), %error, "the settings could not be audited");
-            }
-        };
+        let _ = self.try_audit(name).await;
+    }
+
+    async fn try_audit(&self, name: &str) -> Result<(), String> {
+        let Ok(passing) = self.passing() else { return Ok(()) };
+        let findings = self.queries.weakening_settings(&passing.socket, name).await.map_err(|error| {
+            tracing::info!(database = %self.database(), %error, "the settings could not be audited");
+            format!("the settings of {} could not be audited: {error}", self.database())
+        })?;
         if !self.set_weakened(!findings.is_empty()) {
-            return;
+            return Ok(());
         }
         match findings.first() {
             Some(WeakeningSetting { of, setting }) => tracing::warn!(
@@ -80,5 +132,6 @@ impl Gate {
             ),
             None => tracing::info!(database = %self.database(), "no setting weakens commits any more"),
         }
+        Ok(())
     }
 }

@@ -5,11 +5,12 @@ use super::{Gate, OpenGate};
 use crate::KnownCatalog;
 use crate::pipe::simulated::run_blocking;
 use quorate_model::Epoch;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once_on, waiting};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between checks for DDL that no session reported.
@@ -50,7 +51,7 @@ impl EarlyReaders {
     pub(super) fn begin(&self, gate: &Gate, term: Epoch, socket: PathBuf, name: String) -> bool {
         let Some(since) = gate.catalog.begin_reading() else { return false };
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return false };
-        let task = self.runtime.spawn(async move {
+        let task = spawn_once_on("proxy.read_catalog", &self.runtime, async move {
             let _place = place;
             definitions::read_if_changed(&socket, &name, None).await
         });
@@ -66,7 +67,23 @@ impl Gate {
         if self.catalog.begin_generation(passing.generation) {
             // Between two terms, another primary may have run DDL.
             let early = self.early_read.lock().take().filter(|early| early.term == passing.epoch.term());
-            tokio::spawn(follow(Arc::clone(self), passing.generation, passing.socket.clone(), early));
+            let reader = CatalogReader {
+                gate: Arc::clone(self),
+                generation: passing.generation,
+                socket: passing.socket.clone(),
+                wake: self.catalog.wake.subscribe(),
+                early,
+                gate_changes: None,
+                server_changes: None,
+                rest: None,
+            };
+            Task::new("proxy.read_catalog")
+                .subject(self.database())
+                .woken_by("DDL")
+                .every(POLL_INTERVAL)
+                .backoff(Backoff::new(AFTER_FAILURE, AFTER_FAILURE))
+                .repeat(reader, |reader| Box::pin(reader.run()))
+                .spawn();
         }
     }
 }
@@ -82,58 +99,86 @@ async fn wait_out_plain_ddl(catalog: &KnownCatalog) {
     }
 }
 
-async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf, mut early: Option<EarlyRead>) {
-    let catalog = Arc::clone(&gate.catalog);
-    let mut wake = catalog.wake.subscribe();
-    // The gate's and the server's change counts at the last valid read.
-    let (mut read, mut counted) = (None, None);
-    loop {
-        wait_out_plain_ddl(&catalog).await;
-        wake.borrow_and_update();
-        if !gate.is_generation(generation) {
-            return;
-        }
-        let mut rest = MIN_REST;
-        let Some(since) = catalog.begin_reading() else {
-            // The sender lives as long as the gate, which is held here.
-            let _ = wake.changed().await;
-            continue;
-        };
+struct CatalogReader {
+    gate: Arc<Gate>,
+    generation: u64,
+    socket: PathBuf,
+    wake: watch::Receiver<u64>,
+    early: Option<EarlyRead>,
+    /// The gate's change count at the last valid read.
+    gate_changes: Option<u64>,
+    /// The server's change count at the last read.
+    server_changes: Option<i64>,
+    /// The pause that the last read asks for.
+    rest: Option<Duration>,
+}
+
+impl CatalogReader {
+    /// A run does its own waiting, because the pause depends on how long the last read took.
+    async fn run(&mut self) -> TaskResult {
+        let since = waiting("DDL", self.until_due()).await;
+        let Some(since) = since else { return Ok(NextRun::Never) };
         let begun = Instant::now();
-        let known = counted.filter(|_| read == Some(since));
-        let name = gate.name.lock().clone();
-        let ahead = match early.take().filter(|early| early.since == since) {
-            Some(early) => early.task.await.ok().filter(Result::is_ok),
-            None => None,
-        };
-        let result = match ahead {
-            Some(result) => result,
-            None => definitions::read_if_changed(&socket, &name, known).await,
-        };
-        match result {
-            Ok((now, definitions)) => {
-                counted = Some(now);
-                if let Some(definitions) = definitions {
-                    // Slow for large catalogs, and sessions share this thread.
-                    let Some(new) = run_blocking(|| definitions.catalog()).await else { return };
-                    if catalog.end_reading(since, generation, new) {
-                        read = Some(since);
-                        tracing::debug!(database = %gate.database(), took = ?begun.elapsed(), "the catalog was read");
-                    }
-                    rest = rest.max(begun.elapsed() * REST_FACTOR);
-                }
-            }
+        let (server_changes, definitions) = match self.read(since).await {
+            Ok(read) => read,
             Err(error) => {
-                tracing::info!(database = %gate.database(), %error, "the catalog could not be read");
+                tracing::info!(database = %self.gate.database(), %error, "the catalog could not be read");
                 // Sessions must not wait for the retry.
-                catalog.begun.send_replace(generation);
-                rest = AFTER_FAILURE;
+                self.gate.catalog.begun.send_replace(self.generation);
+                self.rest = Some(Duration::ZERO);
+                // Behind a gate that is not open, the instance may have stopped.
+                let is_open = self.gate.passes(self.generation);
+                return if is_open { Err(error.into()) } else { Ok(NextRun::Within(AFTER_FAILURE)) };
+            }
+        };
+        self.server_changes = Some(server_changes);
+        self.rest = Some(MIN_REST);
+        if let Some(definitions) = definitions {
+            // Building a large catalog is slow, and sessions share this thread.
+            let Some(new) = run_blocking(|| definitions.catalog()).await else {
+                self.gate_changes = None;
+                return Err("the catalog's definitions could not be analysed".into());
+            };
+            if self.gate.catalog.end_reading(since, self.generation, new) {
+                self.gate_changes = Some(since);
+                tracing::debug!(database = %self.gate.database(), took = ?begun.elapsed(), "the catalog was read");
+            }
+            self.rest = Some(MIN_REST.max(begun.elapsed() * REST_FACTOR));
+        }
+        Ok(NextRun::Within(Duration::ZERO))
+    }
+
+    /// Returns the gate's change count when a read is due, or `None` when the generation has ended.
+    async fn until_due(&mut self) -> Option<u64> {
+        let catalog = &self.gate.catalog;
+        if let Some(rest) = self.rest.take() {
+            tokio::time::sleep(rest).await;
+            if catalog.begin_reading() == self.gate_changes {
+                let _ = tokio::time::timeout(POLL_INTERVAL, self.wake.changed()).await;
             }
         }
-        tokio::time::sleep(rest).await;
-        if catalog.begin_reading() == read {
-            // Waits for DDL or the next periodic check.
-            let _ = tokio::time::timeout(POLL_INTERVAL, wake.changed()).await;
+        loop {
+            wait_out_plain_ddl(catalog).await;
+            self.wake.mark_unchanged();
+            if !self.gate.is_generation(self.generation) {
+                return None;
+            }
+            if let Some(since) = catalog.begin_reading() {
+                return Some(since);
+            }
+            // The sender lives as long as the gate, which is held here.
+            let _ = self.wake.changed().await;
         }
+    }
+
+    async fn read(&mut self, since: u64) -> ReadResult {
+        if let Some(early) = self.early.take().filter(|early| early.since == since)
+            && let Ok(Ok(read)) = early.task.await
+        {
+            return Ok(read);
+        }
+        let known = self.server_changes.filter(|_| self.gate_changes == Some(since));
+        let name = self.gate.name.lock().clone();
+        definitions::read_if_changed(&self.socket, &name, known).await
     }
 }

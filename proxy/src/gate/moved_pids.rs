@@ -3,6 +3,7 @@
 use super::Gate;
 use crate::pipe::simulated::{instances, run_blocking};
 use quorate_model::tenants::MOVED_PIDS_FILE;
+use quorate_tasks::spawn_once_on;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::Write;
@@ -29,7 +30,7 @@ impl Gate {
         };
         moved.is_changed = true;
         if !std::mem::replace(&mut moved.is_writing, true) {
-            runtime.spawn(Arc::clone(self).write_moved_pids());
+            spawn_once_on("proxy.write_moved_pids", &runtime, Arc::clone(self).write_moved_pids());
         }
     }
 

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use quorate_model::configuration::CLOSE_SETTINGS_VIEW;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
+use quorate_tasks::spawn_once;
 use quorate_transport::connect_unlinked;
 use serde::{Deserialize, Serialize};
 use std::future::poll_fn;
@@ -180,7 +181,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    tokio::spawn(async move {
+    spawn_once("proxy.sql_connection", async move {
         while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
             let AsyncMessage::Notice(notice) = message else { continue };
             if notice.routine().is_some_and(is_cancelled_wait_routine) {

@@ -8,20 +8,20 @@
 use super::{Relay, RelaySide};
 use crate::backend::abandoned::AbandonedBackend;
 use crate::codec::reply::parameter_status;
+use quorate_tasks::Backoff;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 const TERMINATE: [u8; 5] = [b'X', 0, 0, 0, 4];
 
 #[derive(Debug)]
 pub(super) struct ProbeTimer {
     at: Pin<Box<Sleep>>,
-    pause: Duration,
+    pauses: u32,
 }
 
 impl Relay {
@@ -71,13 +71,13 @@ impl Relay {
 
     fn poll_probe(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
-            let new = || ProbeTimer { at: Box::pin(sleep(FIRST_PAUSE)), pause: FIRST_PAUSE };
+            let new = || ProbeTimer { at: Box::pin(sleep(PROBE_BACKOFF.delay_after(1))), pauses: 1 };
             let look = self.client_state.next_probe.get_or_insert_with(new);
             if look.at.as_mut().poll(cx).is_pending() {
                 return false;
             }
-            look.pause = LONGEST_PAUSE.min(2 * look.pause);
-            let next = Instant::now() + look.pause;
+            look.pauses = look.pauses.saturating_add(1);
+            let next = Instant::now() + PROBE_BACKOFF.delay_after(look.pauses);
             look.at.as_mut().reset(next);
             // No probe before EOF: the unread input may end with Terminate, or belong to a COPY, during which
             // a driver need not expect a ParameterStatus.

@@ -7,6 +7,7 @@ use crate::route::is_asleep;
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use quorate_model::settings::MISSED_NOTIFICATIONS;
 use quorate_model::{Epoch, NodeId, SettingOwner, SqlError};
+use quorate_tasks::spawn_once;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -112,7 +113,7 @@ impl ClientSession {
             .flat_map(|database| database.replicas.values());
         for node in replicas.map(|replica| replica.node).filter(|node| Some(*node) != but) {
             let (shared, news) = (Arc::clone(&self.shared), news.clone());
-            tokio::spawn(async move { shared.ask(node, news).await });
+            spawn_once("proxy.notify_listeners", async move { shared.ask(node, news).await });
         }
     }
 

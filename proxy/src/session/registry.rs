@@ -5,6 +5,7 @@ use crate::session_facts::{SessionCounts, SessionFacts, SessionFilter};
 use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, OutcomeTracking, PartitionMap};
+use quorate_tasks::begin_run;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -152,7 +153,9 @@ impl SessionRegistry {
     pub async fn run(&self, mut map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
         loop {
             let now = Arc::clone(&map.borrow_and_update());
+            let run = begin_run();
             self.follow(&now);
+            drop(run);
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { break },
                 () = stop.cancelled() => break,
