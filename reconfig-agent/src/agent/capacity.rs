@@ -7,6 +7,7 @@ use crate::decide::rollout::CapacityReport;
 use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use crate::protocol::{CapacityAction, CapacityOrder};
 use quorate_model::{Capacity, CapacityGoal, ClusterSetting, Database};
+use quorate_tasks::spawn_once;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl Agent {
 
     pub(super) async fn apply_capacity(&self, order: CapacityOrder) -> Result<(), String> {
         // In its own task, so that a caller that goes away leaves no restart half done.
-        let applied = tokio::spawn(self.clone().carry_out(order)).await;
+        let applied = spawn_once("agent.apply_capacity", self.clone().carry_out(order)).await;
         applied.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
     }
 

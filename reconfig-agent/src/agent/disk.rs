@@ -7,6 +7,7 @@ use crate::instance::DiskSpace;
 use parking_lot::Mutex;
 use quorate_model::disk::replica_disk;
 use quorate_model::{DiskContent, DiskReport, DiskState, Phase};
+use quorate_tasks::{NextRun, Task, TaskResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::io;
@@ -138,7 +139,17 @@ impl DiskMonitor {
             map_fault_since: Mutex::default(),
         });
         for (at, watched) in watched.into_iter().enumerate() {
-            tokio::spawn(monitor(Arc::downgrade(&disks), at, watched));
+            let task = Task::new("agent.sample_disk")
+                .subject(watched.place.directory.display())
+                .first_run_after(way.every)
+                .every(way.every);
+            let rounds = DiskRounds {
+                disks: Arc::downgrade(&disks),
+                at,
+                every: way.every,
+                watched: Arc::new(Mutex::new(watched)),
+            };
+            task.repeat(rounds, |rounds| Box::pin(rounds.run())).spawn();
         }
         disks
     }
@@ -192,29 +203,32 @@ fn log_state(disk: &DiskReport) {
 }
 
 /// Samples one disk. A hung disk blocks one thread and delays no other disk.
-async fn monitor(disks: Weak<DiskMonitor>, at: usize, mut watched: MonitoredDisk) {
-    let every = watched.way.every;
-    loop {
-        tokio::time::sleep(every).await;
-        let mut looking = tokio::task::spawn_blocking(move || {
-            let now = watched.sample();
-            (watched, now)
-        });
+struct DiskRounds {
+    disks: Weak<DiskMonitor>,
+    at: usize,
+    every: Duration,
+    watched: Arc<Mutex<MonitoredDisk>>,
+}
+
+impl DiskRounds {
+    async fn run(&self) -> TaskResult {
+        let watched = self.watched.clone();
+        let mut looking = tokio::task::spawn_blocking(move || watched.lock().sample());
         // Counts intervals rather than time, so that a suspended daemon does not blame the disk.
         let mut silent = 0;
         let looked = loop {
-            match tokio::time::timeout(every, &mut looking).await {
+            match tokio::time::timeout(self.every, &mut looking).await {
                 Ok(looked) => break looked,
                 Err(_) => silent += 1,
             }
-            let Some(disks) = disks.upgrade() else { return };
+            let Some(disks) = self.disks.upgrade() else { return Ok(NextRun::Never) };
             if silent == HUNG_AFTER_SAMPLES {
-                disks.mark_unresponsive(at);
+                disks.mark_unresponsive(self.at);
             }
         };
-        let (Ok((again, now)), Some(disks)) = (looked, disks.upgrade()) else { return };
-        watched = again;
-        disks.update(at, now);
+        let Some(disks) = self.disks.upgrade() else { return Ok(NextRun::Never) };
+        disks.update(self.at, looked?);
+        Ok(NextRun::OnTrigger)
     }
 }
 

@@ -6,6 +6,7 @@ use super::replica::{LeaseFallback, LocalReplica};
 use crate::controls;
 use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{Database, DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Reads, ReplicaId};
+use quorate_tasks::{Task, begin_run};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +99,11 @@ impl Agent {
             && state.lease_fallback == LeaseFallback::Off
         {
             state.lease_fallback = LeaseFallback::Probing;
-            tokio::spawn(self.clone().fall_back(replica.clone(), term));
+            Task::new("agent.lease_fallback")
+                .subject(replica.id)
+                .woken_by("timer")
+                .critical_until_done(self.clone().fall_back(replica.clone(), term))
+                .spawn();
         }
         if state.has_lease_fallback() { Reads::Confirm } else { record.options.reads }
     }
@@ -114,6 +119,7 @@ impl Agent {
         loop {
             let began = boot_now();
             tokio::time::sleep(MAX_LEASE).await;
+            let _run = begin_run();
             if !(has_no_lease(began) && self.confirm(database, term).await && has_no_lease(began)) {
                 break;
             }

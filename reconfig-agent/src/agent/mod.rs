@@ -25,6 +25,7 @@ mod regions;
 mod replay;
 mod replica;
 mod replica_dirs;
+mod replica_tasks;
 mod reports;
 mod restored;
 mod rewind;
@@ -56,6 +57,7 @@ use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
+use quorate_tasks::{KeyedTasks, Task};
 use quorate_transport::{PeerNetwork, Protocol, Replied, RequestHandler, RpcError, TypedCalls};
 use replica::LocalReplica;
 use std::collections::BTreeMap;
@@ -78,7 +80,9 @@ struct Inner {
     replicas: RwLock<BTreeMap<ReplicaId, Arc<LocalReplica>>>,
     build_failures: BuildFailures,
     /// Triggers a report to the coordinator.
-    changed: Notify,
+    changed: Arc<Notify>,
+    /// Announces that `replicas` has gained or lost one.
+    replicas_changed: watch::Sender<()>,
     /// A reconciler has ended. The map may have taken its replica back meanwhile, or given its data up.
     replica_gone: Notify,
     coordinator: OnceLock<Coordinator>,
@@ -90,7 +94,7 @@ struct Inner {
     sleepers: sleep::Sleepers,
     written_wal: parking_lot::Mutex<written_wal::WrittenWal>,
     stop: CancellationToken,
-    reconcilers: tokio_util::task::TaskTracker,
+    reconcilers: parking_lot::Mutex<KeyedTasks<ReplicaId>>,
 }
 
 impl Agent {
@@ -116,7 +120,8 @@ impl Agent {
             gates,
             replicas: RwLock::default(),
             build_failures: BuildFailures::default(),
-            changed: Notify::new(),
+            changed: Arc::default(),
+            replicas_changed: watch::Sender::default(),
             replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
             restorer: OnceLock::new(),
@@ -127,11 +132,16 @@ impl Agent {
             sleepers: Default::default(),
             written_wal: Default::default(),
             stop,
-            reconcilers: tokio_util::task::TaskTracker::new(),
+            reconcilers: Default::default(),
         }));
-        tokio::spawn(agent.clone().supervise_replicas());
-        tokio::spawn(agent.clone().sample());
-        tokio::spawn(agent.clone().push());
+        Task::new("agent.supervise_replicas")
+            .woken_by("map")
+            .woken_by("replica gone")
+            .until(&agent.0.stop)
+            .critical(agent.clone().supervise_replicas())
+            .spawn();
+        agent.sampling_task().spawn();
+        agent.pushing_task().spawn();
         tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().propose_wakes()));
         tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().check_sleepers()));
         agent
@@ -149,10 +159,11 @@ impl Agent {
         self.0.restorer.get_or_init(|| restorer);
     }
 
-    /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled.
+    /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled. Giving up the
+    /// wait cancels the reconcilers.
     pub async fn stopped(&self) {
-        self.0.reconcilers.close();
-        self.0.reconcilers.wait().await;
+        let mut reconcilers = std::mem::take(&mut *self.0.reconcilers.lock());
+        reconcilers.join().await;
     }
 
     fn map(&self) -> Arc<PartitionMap> {

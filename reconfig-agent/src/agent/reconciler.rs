@@ -10,6 +10,7 @@ use quorate_clock::{boot_now, nanos};
 use quorate_model::{
     Database, DatabaseId, DatabaseTable, InstanceRole, PartitionMap, Phase, ReplicaId, RunState,
 };
+use quorate_tasks::{Backoff, Task, begin_run, progress, report_failure, waiting};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,9 +20,12 @@ use std::time::{Duration, Instant};
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// For a standby that streams. The end of its stream wakes it too.
 const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a failed attempt to build or start, doubled up to the maximum.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses after failed attempts to build or start.
+const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+/// The pause before a directory that could not be claimed or opened is tried again.
+const REOPEN_PAUSE: Duration = Duration::from_secs(5);
+/// Deleting a large replica takes minutes, and reports no progress.
+const STUCK_AFTER: Duration = Duration::from_secs(600);
 /// A standby that is hung for this long is restarted.
 const HUNG_LIMIT: Duration = Duration::from_secs(10);
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -36,6 +40,7 @@ impl Agent {
         let mut claimed = None;
         let mut seen = DatabaseTable::default();
         loop {
+            let run = begin_run();
             let map = watch.borrow_and_update().clone();
             if claimed.is_none() || claimed != map.cluster {
                 match self.0.host.claim(map.cluster) {
@@ -44,11 +49,12 @@ impl Agent {
                     told => {
                         if let Err(error) = told {
                             tracing::warn!(%error, "the replica directory cannot be claimed");
+                            report_failure(format!("the replica directory cannot be claimed: {error}"));
                         }
+                        drop(run);
                         tokio::select! {
-                            () = tokio::time::sleep(LONGEST_PAUSE) => continue,
+                            () = tokio::time::sleep(REOPEN_PAUSE) => continue,
                             changed = watch.changed() => if changed.is_err() { return } else { continue },
-                            () = self.0.stop.cancelled() => return,
                         }
                     }
                 }
@@ -73,11 +79,11 @@ impl Agent {
                     replica.wake.notify_one();
                 }
             }
+            drop(run);
             tokio::select! {
                 changed = watch.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LONGEST_PAUSE), if !all_open => {}
+                () = tokio::time::sleep(REOPEN_PAUSE), if !all_open => {}
                 () = self.0.replica_gone.notified() => {}
-                () = self.0.stop.cancelled() => return,
             }
         }
     }
@@ -87,11 +93,26 @@ impl Agent {
             Ok(replica) => {
                 let replica = Arc::new(replica);
                 self.0.replicas.write().insert(id, replica.clone());
-                self.0.reconcilers.spawn(self.clone().run_reconciler(replica));
+                self.0.replicas_changed.send_replace(());
+                let mut reconcilers = self.0.reconcilers.lock();
+                // An earlier reconciler of this id has done its work, but may not have returned yet.
+                reconcilers.retain(|other| *other != id);
+                reconcilers.ensure(id, |id| {
+                    Task::new("agent.reconcile")
+                        .subject(id)
+                        .woken_by("map")
+                        .woken_by("order")
+                        .woken_by("postmaster")
+                        .woken_by("tunnel")
+                        .woken_by("timer")
+                        .stuck_after(STUCK_AFTER)
+                        .critical_until_done(self.clone().run_reconciler(replica))
+                });
                 true
             }
             Err(error) => {
                 tracing::error!(%database, replica = %id, %error, "the replica cannot be opened");
+                report_failure(format!("{id} cannot be opened: {error}"));
                 self.0.build_failures.record(&self.map(), database, id, &error.to_string(), Instant::now());
                 false
             }
@@ -119,6 +140,7 @@ impl Agent {
             if !map.has_issued(id.0) || self.replica(id).is_some() || is_known(id) {
                 continue;
             }
+            progress();
             match self.assemble(DatabaseId(0), id) {
                 Ok(orphan) => {
                     tracing::info!(replica = %id, "deleting a replica that the map has dropped");
@@ -133,11 +155,12 @@ impl Agent {
     }
 
     pub(super) async fn run_reconciler(self, replica: Arc<LocalReplica>) {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = RECONCILE_BACKOFF.seeded(replica.id);
         let mut process = replica.instance.process();
         let mut tunnel = replica.downstream.watch();
         let mut hung_since: Option<Instant> = None;
         loop {
+            let run = begin_run();
             let before = replica.state().run.clone();
             let outcome = self.reconcile(&replica, &mut hung_since).await;
             if replica.state().run != before {
@@ -148,20 +171,21 @@ impl Agent {
             let wait = match outcome {
                 Ok(ReconcileResult::Gone) => break,
                 Ok(ReconcileResult::Continue) => {
-                    pause = FIRST_PAUSE;
+                    drop(run);
+                    backoff.reset();
                     if tunnel.borrow().is_some() { STREAMING_INTERVAL } else { RECONCILE_INTERVAL }
                 }
                 Err(error) => {
                     tracing::warn!(database = %replica.database, replica = %replica.id, %error, "trying again");
-                    let (failures, error) = (&self.0.build_failures, error.to_string());
+                    let failures = &self.0.build_failures;
+                    let error = error.to_string();
+                    run.fail(&error);
                     if failures.record(&self.map(), replica.database, replica.id, &error, Instant::now())
                         && !replica.instance.process().borrow().is_live()
                     {
                         replica.set_run(RunState::Failed(error));
                     }
-                    let wait = pause;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
-                    wait
+                    backoff.next_delay()
                 }
             };
             tokio::select! {
@@ -178,6 +202,7 @@ impl Agent {
             self.gates().remove(replica.database);
         }
         self.0.replicas.write().remove(&replica.id);
+        self.0.replicas_changed.send_replace(());
         self.0.changed.notify_one();
         self.0.replica_gone.notify_one();
     }
@@ -233,7 +258,7 @@ impl Agent {
             if map.is_damaged(database, database.current.primary) {
                 return Ok(ReconcileResult::Continue);
             }
-            return self.rewind(replica, database, route).await;
+            return waiting("a rewind", Box::pin(self.rewind(replica, database, route))).await;
         }
         let process = replica.instance.process().borrow().clone();
         if !matches!(process, PostmasterState::Hung { .. }) {
@@ -301,7 +326,7 @@ impl Agent {
             return Ok(ReconcileResult::Continue);
         }
         if !replica.instance.is_complete() {
-            return self.build(replica, database).await;
+            return waiting("a copy", Box::pin(self.build(replica, database))).await;
         }
         replica.renew_promise_if_restored(database).await?;
         let _changing = replica.changing.lock().await;
@@ -341,7 +366,8 @@ impl Agent {
         if self.wake_as_primary(replica, database).await? {
             return Ok(ReconcileResult::Continue);
         }
-        let Some(started) = self.start_while_wanted(replica).await else {
+        let Some(started) = waiting("PostgreSQL's start", Box::pin(self.start_while_wanted(replica))).await
+        else {
             return Ok(ReconcileResult::Continue);
         };
         if let Err(error) = started {

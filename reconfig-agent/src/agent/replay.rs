@@ -9,53 +9,62 @@ use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
 use quorate_model::disk::replica_disk;
 use quorate_model::{ClusterSetting, Database, InstanceRole, RunState};
-use std::collections::BTreeMap;
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
-use tokio::task::JoinSet;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that has replayed all there is gets a sample in one of so many rounds.
 const IDLE_ROUNDS: u32 = 8;
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
-impl Agent {
-    /// Gives every replica its own watcher, so that a slow one delays no other. Runs until it is dropped.
-    pub async fn watch_replay(self) {
-        let (mut watched, mut watchers) = (BTreeMap::<_, Arc<LocalReplica>>::new(), JoinSet::new());
-        loop {
-            while watchers.try_join_next().is_some() {}
-            watched.retain(|_, replica| !replica.state().is_gone);
-            for replica in self.replicas().into_iter().filter(|replica| {
-                watched.insert(replica.id, replica.clone()).is_none_or(|known| !Arc::ptr_eq(&known, replica))
-            }) {
-                watchers.spawn(self.clone().watch_data(replica.clone()));
-                watchers.spawn(self.clone().keep_slots(replica.clone()));
-                watchers.spawn(self.clone().watch_standby(replica));
-            }
-            for replica in watched.values().filter(|replica| self.needs_slot_keeper(replica)) {
-                watchers.spawn(self.clone().keep_slots(replica.clone()));
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
-    }
+struct InstanceRounds {
+    agent: Agent,
+    replica: Arc<LocalReplica>,
+    instance: Instance,
+    watch: ReplayWatch,
+    upkeep: UpkeepRounds,
+    round: u32,
+}
 
-    async fn watch_standby(self, replica: Arc<LocalReplica>) {
-        let Some(instance) = replica.instance.real() else { return };
-        let (mut watch, mut rounds) = (ReplayWatch::default(), UpkeepRounds::default());
-        let mut round = 0;
-        while !replica.state().is_gone {
-            round = (round + 1) % IDLE_ROUNDS;
-            let is_due = round == 0 || watch.has_fault() || !self.is_idle(&replica);
-            if is_due && let Err(error) = self.check_replay(&replica, instance, &mut watch).await {
-                tracing::debug!(replica = %replica.id, %error, "replay was not checked");
-            }
-            if let Err(error) = self.keep_up(&replica, instance, &mut rounds).await {
-                tracing::debug!(replica = %replica.id, %error, "the instance's upkeep failed");
-            }
-            tokio::time::sleep(INTERVAL).await;
+impl InstanceRounds {
+    async fn run(&mut self) -> TaskResult {
+        let InstanceRounds { agent, replica, instance, watch, upkeep, round } = self;
+        if replica.state().is_gone {
+            return Ok(NextRun::OnTrigger);
         }
+        *round = (*round + 1) % IDLE_ROUNDS;
+        let is_due = *round == 0 || watch.has_fault() || !agent.is_idle(replica);
+        let checked = if is_due { agent.check_replay(replica, instance, watch).await } else { Ok(()) };
+        let kept_up = agent.keep_up(replica, instance, upkeep).await;
+        match checked.and(kept_up) {
+            Ok(()) => {}
+            Err(error) if instance.accepts_sql() => return Err(error.into()),
+            Err(error) => tracing::debug!(replica = %replica.id, %error, "the instance was not checked"),
+        }
+        Ok(NextRun::OnTrigger)
+    }
+}
+
+impl Agent {
+    pub(super) fn upkeep_task(&self, replica: &Arc<LocalReplica>, instance: &Instance) -> TaskFuture {
+        let rounds = InstanceRounds {
+            agent: self.clone(),
+            replica: replica.clone(),
+            instance: instance.clone(),
+            watch: ReplayWatch::default(),
+            upkeep: UpkeepRounds::default(),
+            round: 0,
+        };
+        // Faults are timed by counting rounds, so a failure must not change the period.
+        Task::new("agent.check_instance")
+            .subject(replica.id)
+            .first_run_after(INTERVAL)
+            .every(INTERVAL)
+            .min_pause(INTERVAL)
+            .backoff(Backoff::new(INTERVAL, INTERVAL))
+            .repeat(rounds, |rounds| Box::pin(rounds.run()))
     }
 
     async fn check_replay(

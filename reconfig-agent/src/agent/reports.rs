@@ -4,15 +4,18 @@ use super::Agent;
 use super::replica::{LocalReplica, SleepReadiness};
 use crate::decide::replay_lag::{ReplayLag, ReplayMeter};
 use crate::instance::{Instance, PostmasterState};
+use crate::map::Leader;
 use crate::pacing::{news_among, push_interval};
 use crate::protocol::{AgentRequest, PushChangedReports, PushReports};
 use quorate_model::{
     DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaDetails, ReplicaId, ReplicaReport,
     RunState, Timeline,
 };
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
 use quorate_transport::{Request, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 const SAMPLE: Duration = Duration::from_millis(250);
@@ -27,27 +30,32 @@ const PUSH_DEADLINE: Duration = Duration::from_millis(500);
 
 impl Agent {
     /// Samples each instance's progress in the background, so that a report never waits for PostgreSQL.
-    pub(super) async fn sample(self) {
-        let mut tick = tokio::time::interval(SAMPLE);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        for round in 0u64.. {
-            tokio::select! {
-                _ = tick.tick() => {}
-                () = self.0.stop.cancelled() => return,
-            }
-            let replicas = self.replicas();
-            let due = replicas.iter().filter(|replica| {
-                let rounds = if self.is_idle(replica) {
-                    IDLE_ROUNDS
-                } else if self.is_quiet(replica) {
-                    QUIET_ROUNDS
-                } else {
-                    1
-                };
-                replica.id.0 % rounds == round % rounds
-            });
-            futures::future::join_all(due.map(|replica| sample_one(replica, SAMPLE_DEADLINE))).await;
-        }
+    pub(super) fn sampling_task(&self) -> TaskFuture {
+        Task::new("agent.sample_replicas").every(SAMPLE).until(&self.0.stop).repeat(
+            (self.clone(), 0u64),
+            |(agent, round)| {
+                *round += 1;
+                Box::pin(agent.sample(*round))
+            },
+        )
+    }
+
+    /// An instance that does not answer is no failure here: its probe reports that.
+    async fn sample(&self, round: u64) -> TaskResult {
+        let began = Instant::now();
+        let replicas = self.replicas();
+        let due = replicas.iter().filter(|replica| {
+            let rounds = if self.is_idle(replica) {
+                IDLE_ROUNDS
+            } else if self.is_quiet(replica) {
+                QUIET_ROUNDS
+            } else {
+                1
+            };
+            replica.id.0 % rounds == round % rounds
+        });
+        futures::future::join_all(due.map(|replica| sample_one(replica, SAMPLE_DEADLINE))).await;
+        Ok(NextRun::Within(SAMPLE.saturating_sub(began.elapsed())))
     }
 
     /// Whether it is a standby that streams in the term of its last sample, or a primary of which nothing newer
@@ -170,34 +178,19 @@ impl Agent {
     }
 
     /// Pushes reports to the coordinator. A lost report is superseded by the next.
-    pub(super) async fn push(self) {
-        let mut leader = self.0.leader.clone();
-        let mut due = Instant::now();
-        // What the leader has received, if it takes news.
-        let mut told: Option<(NodeId, Vec<ReplicaReport>)> = None;
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep_until(due) => {
-                    (due, told) = (Instant::now() + push_interval(&self.map()), None);
-                }
-                () = self.0.changed.notified() => {}
-                changed = leader.changed() => if changed.is_err() { return } else { told = None },
-                () = self.0.stop.cancelled() => return,
-            }
-            let to = leader.borrow().node;
-            let Some(to) = to else {
-                told = None;
-                self.push_now().await;
-                continue;
-            };
-            let reports = self.reports();
-            let known = told.take().filter(|(node, _)| *node == to);
-            let delivered = match known.and_then(|(_, known)| news_among(&known, &reports)) {
-                Some(news) => news.is_empty() || self.tell(to, PushChangedReports(news)).await,
-                None => self.tell(to, PushReports(reports.clone())).await,
-            };
-            told = delivered.then_some((to, reports));
-        }
+    pub(super) fn pushing_task(&self) -> TaskFuture {
+        let pusher = ReportPusher {
+            agent: self.clone(),
+            leader: self.0.leader.clone(),
+            due: Instant::now(),
+            told: None,
+        };
+        Task::new("agent.push_reports")
+            .on_notify("replica state", self.0.changed.clone())
+            .on_change("leadership", self.0.leader.clone())
+            .woken_by("timer")
+            .until(&self.0.stop)
+            .repeat(pusher, |pusher| Box::pin(pusher.run()))
     }
 
     pub(super) async fn push_now(&self) {
@@ -212,6 +205,47 @@ impl Agent {
     async fn tell(&self, node: NodeId, request: impl Request<Protocol = AgentRequest>) -> bool {
         let answer = self.0.peers.ask(node, request, PUSH_DEADLINE).await;
         answer.inspect_err(|error| tracing::debug!(%node, %error, "a report was not delivered")).is_ok()
+    }
+}
+
+struct ReportPusher {
+    agent: Agent,
+    leader: watch::Receiver<Leader>,
+    /// When all reports are sent again.
+    due: Instant,
+    /// What the leader has received, if it takes news.
+    told: Option<(NodeId, Vec<ReplicaReport>)>,
+}
+
+impl ReportPusher {
+    /// A leader that cannot be reached is no failure here, and must not delay the next report.
+    async fn run(&mut self) -> TaskResult {
+        if self.due <= Instant::now() {
+            self.due = Instant::now() + push_interval(&self.agent.map());
+            self.told = None;
+        }
+        let leader = {
+            let leader = self.leader.borrow_and_update();
+            if leader.has_changed() {
+                self.told = None;
+            }
+            leader.node
+        };
+        match leader {
+            Some(leader) => self.push_to(leader).await,
+            None => self.agent.push_now().await,
+        }
+        Ok(NextRun::Within(self.due.saturating_duration_since(Instant::now())))
+    }
+
+    async fn push_to(&mut self, to: NodeId) {
+        let reports = self.agent.reports();
+        let known = self.told.take().filter(|(node, _)| *node == to);
+        let delivered = match known.and_then(|(_, known)| news_among(&known, &reports)) {
+            Some(news) => news.is_empty() || self.agent.tell(to, PushChangedReports(news)).await,
+            None => self.agent.tell(to, PushReports(reports.clone())).await,
+        };
+        self.told = delivered.then_some((to, reports));
     }
 }
 

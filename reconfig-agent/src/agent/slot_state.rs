@@ -3,7 +3,6 @@
 use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId, SlotsReport};
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -14,8 +13,6 @@ pub struct LogicalSlots {
     pub wanted: Notify,
     /// Held while the anchor is created or advanced.
     pub moving: tokio::sync::Mutex<()>,
-    /// The task that keeps them has ended, because `logical` is off.
-    pub is_unkept: AtomicBool,
 }
 
 #[derive(Default)]

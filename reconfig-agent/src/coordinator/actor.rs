@@ -25,12 +25,12 @@ use quorate_model::{
     Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, OperationStep,
     PartitionMap, Phase, ReplicaReport,
 };
+use quorate_tasks::{begin_run, spawn_once};
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 /// The interval for decisions that depend only on time.
 const TICK: Duration = Duration::from_millis(20);
@@ -132,7 +132,7 @@ impl Actor {
         self.started.elapsed().as_micros() as u64 + 1
     }
 
-    pub async fn run(mut self, mut events: mpsc::Receiver<CoordinatorEvent>, stop: CancellationToken) {
+    pub async fn run(mut self, mut events: mpsc::Receiver<CoordinatorEvent>) {
         let mut recheck = Instant::now();
         let mut leader = self.leader.clone();
         let mut watch = self.watch.clone();
@@ -140,20 +140,20 @@ impl Actor {
             // Only the leader makes decisions.
             let until_tick = self.next_tick.saturating_duration_since(Instant::now());
             let rest = if self.leading_since_ms.is_some() { until_tick } else { RECHECK };
-            tokio::select! {
-                event = events.recv() => {
-                    let Some(event) = event else { return };
+            let event = tokio::select! {
+                event = events.recv() => if event.is_none() { return } else { event },
+                changed = watch.changed() => if changed.is_err() { return } else { None },
+                changed = leader.changed() => if changed.is_err() { return } else { None },
+                () = tokio::time::sleep(rest) => None,
+            };
+            let _run = begin_run();
+            if let Some(event) = event {
+                self.handle(event);
+                // Only the events that wait now: a steady stream of reports must not put the decisions off.
+                for _ in 0..events.len() {
+                    let Ok(event) = events.try_recv() else { break };
                     self.handle(event);
-                    // Only those that wait now: a steady stream of reports must not put the decisions off.
-                    for _ in 0..events.len() {
-                        let Ok(event) = events.try_recv() else { break };
-                        self.handle(event);
-                    }
                 }
-                changed = watch.changed() => if changed.is_err() { return },
-                changed = leader.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(rest) => {}
-                () = stop.cancelled() => return,
             }
             if recheck.elapsed() >= RECHECK {
                 recheck = Instant::now();
@@ -401,7 +401,7 @@ impl Actor {
         let point = FailpointSite { scope: "electing", step: "record_elect" };
         failpoint::hit(point.scope, "before", point.step);
         let (map, inbox) = (self.map.clone(), self.inbox.clone());
-        tokio::spawn(async move {
+        spawn_once("coordinator.propose", async move {
             let outcome = map.propose(Command::Batch(commands)).await;
             for (i, (database, version, trigger)) in elections.into_iter().enumerate() {
                 let outcome = match &outcome {
@@ -449,7 +449,7 @@ impl Actor {
         if free.is_empty() && !busy.is_empty() {
             // Retries after the proposal in flight.
             let inbox = self.inbox.clone();
-            tokio::spawn(async move {
+            spawn_once("coordinator.force_suspicion", async move {
                 tokio::time::sleep(TICK).await;
                 let _ = inbox.send(CoordinatorEvent::ForcedSuspicion { node, reporter }).await;
             });
@@ -491,7 +491,7 @@ impl Actor {
                     .map_or(*cause == WakeCause::Repair, |(cause, _)| cause == WakeCause::Order);
                 if let Some(refusal) = map.wake(database, *cause, now_ms).filter(|_| is_urgent) {
                     let map = self.map.clone();
-                    tokio::spawn(async move { map.propose(refusal).await });
+                    spawn_once("coordinator.propose", async move { map.propose(refusal).await });
                 }
                 return;
             }

@@ -3,7 +3,9 @@
 //! An election costs flushes and processor time. If late answers caused it, more elections make more answers late.
 
 use quorate_model::DatabaseId;
+use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Elections that run at once, for each node of the cluster.
 const AT_ONCE_PER_NODE: usize = 8;
@@ -11,8 +13,9 @@ const AT_ONCE_PER_NODE: usize = 8;
 const PLACE_MS: u64 = 5_000;
 /// Elections in a row that begin without a pause.
 const FREE_ELECTIONS: u32 = 3;
-const FIRST_PAUSE_MS: u64 = 250;
 const LONGEST_PAUSE_MS: u64 = 8_000;
+const ELECTION_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(250), Duration::from_millis(LONGEST_PAUSE_MS));
 /// The series ends after this long without an election.
 const CALM_MS: u64 = 2 * LONGEST_PAUSE_MS;
 
@@ -34,9 +37,11 @@ impl ElectionPacing {
     /// Whether the election begins now. Otherwise it is asked for again while its cause lasts.
     pub fn admit(&mut self, database: DatabaseId, nodes: usize, now_ms: u64) -> bool {
         let (count, began) = self.series.get(&database).copied().unwrap_or_default();
-        let pause = count.checked_sub(FREE_ELECTIONS).map_or(0, |extra| FIRST_PAUSE_MS << extra.min(10));
+        let pause = count
+            .checked_sub(FREE_ELECTIONS)
+            .map_or(0, |extra| ELECTION_BACKOFF.delay_after(extra + 1).as_millis() as u64);
         let has_place = self.running.contains_key(&database) || self.running.len() < AT_ONCE_PER_NODE * nodes;
-        let is_admitted = has_place && now_ms >= began + pause.min(LONGEST_PAUSE_MS);
+        let is_admitted = has_place && now_ms >= began + pause;
         if is_admitted {
             self.running.insert(database, now_ms);
             self.series.insert(database, (count + 1, now_ms));

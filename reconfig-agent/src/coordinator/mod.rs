@@ -21,6 +21,7 @@ use crate::map::{Leader, MapAccess};
 use inbox::CoordinatorEvent;
 use parking_lot::Mutex;
 use quorate_model::{NodeId, ReplicaReport};
+use quorate_tasks::Task;
 use quorate_transport::PeerNetwork;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,7 +51,14 @@ impl Coordinator {
         let down = Arc::default();
         let coordinator = Coordinator { inbox: inbox.clone(), down: Arc::clone(&down) };
         let actor = actor::Actor::new(me, timers, map, leader, peers, inbox, down);
-        tokio::spawn(actor.run(events, stop));
+        Task::new("coordinator.decide")
+            .woken_by("report")
+            .woken_by("map")
+            .woken_by("leadership")
+            .woken_by("timer")
+            .until(&stop)
+            .critical(actor.run(events))
+            .spawn();
         coordinator
     }
 

@@ -6,6 +6,7 @@ use crate::decide::{NodeDown, Timers};
 use crate::protocol::{PingNode, ask_disks, ask_reports_of, retain_own};
 use quorate_model::disk::replica_disk;
 use quorate_model::{DiskReport, NodeId, PartitionMap};
+use quorate_tasks::spawn_once;
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -103,7 +104,10 @@ impl NodeMonitor {
             self.check(node, me, silent_ms, peers, inbox);
             // An earlier fetch would hide the missing reports for which its primaries are failed over.
             if silent_ms >= 2 * self.overdue_ms && !self.down.contains_key(&node) {
-                tokio::spawn(fetch_reports(node, map.clone(), peers.clone(), inbox.clone()));
+                spawn_once(
+                    "coordinator.fetch_reports",
+                    fetch_reports(node, map.clone(), peers.clone(), inbox.clone()),
+                );
             }
         }
     }
@@ -156,7 +160,7 @@ impl NodeMonitor {
         }
         self.disks_asked = Some(Instant::now());
         let (peers, inbox) = (peers.clone(), inbox.clone());
-        tokio::spawn(async move {
+        spawn_once("coordinator.ask_disks", async move {
             let reports = ask_disks(peers.as_ref(), DISKS_DEADLINE).await;
             let disks =
                 reports.into_iter().filter_map(|(node, disks)| Some((node, replica_disk(&disks)?.clone())));
@@ -197,7 +201,7 @@ fn ping(
     inbox: &mpsc::Sender<CoordinatorEvent>,
 ) {
     let (peers, inbox, began) = (peers.clone(), inbox.clone(), Instant::now());
-    tokio::spawn(async move {
+    spawn_once("coordinator.ping", async move {
         let answered = peers.ask(node, PingNode, deadline).await.is_ok();
         let silent_ms = silent_ms.unwrap_or(began.elapsed().as_millis() as u64);
         // Fails only if the actor has stopped.

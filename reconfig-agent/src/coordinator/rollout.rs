@@ -9,6 +9,7 @@ use quorate_model::parameters::ParameterChanges;
 use quorate_model::{
     Capacity, CapacityGoal, Command, Database, DatabaseId, Event, EventKind, NodeId, ReplicaId,
 };
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,29 +23,49 @@ const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
 const ORDER_DEADLINE: Duration = Duration::from_secs(60);
 /// The steps for one goal that run without backoff. A database with three replicas needs up to eight.
 const FREE_STEPS: u32 = 12;
-const LONGEST_PAUSE_S: u64 = 600;
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 const DATABASES_AT_ONCE: usize = 4;
 
 /// Runs until it is dropped.
 pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers: Arc<dyn PeerNetwork>) {
-    // For each database, the steps taken for `last_goal` and when the next one is due.
-    let mut taken: BTreeMap<DatabaseId, (u32, Instant)> = BTreeMap::new();
-    let mut last_goal = None;
-    loop {
-        let databases = map.watch().borrow().databases.len();
-        tokio::time::sleep(INTERVAL * (1 + databases / DATABASES_AN_INTERVAL) as u32).await;
+    Task::new("coordinator.roll_out_settings")
+        .on_change("leadership", leader.clone())
+        .woken_by("timer")
+        .first_run_after(INTERVAL)
+        .backoff(Backoff::new(INTERVAL, 4 * INTERVAL))
+        .stuck_after(10 * ORDER_DEADLINE)
+        .repeat(RolloutRounds { map, leader, peers, taken: BTreeMap::new(), last_goal: None }, |rounds| {
+            Box::pin(rounds.run())
+        })
+        .await;
+}
+
+struct RolloutRounds {
+    map: Arc<dyn MapAccess>,
+    leader: watch::Receiver<Leader>,
+    peers: Arc<dyn PeerNetwork>,
+    /// For each database, the steps taken for `last_goal` and when the next one is due.
+    taken: BTreeMap<DatabaseId, (u32, Instant)>,
+    last_goal: Option<CapacityGoal>,
+}
+
+impl RolloutRounds {
+    async fn run(&mut self) -> TaskResult {
+        let RolloutRounds { map, leader, peers, taken, last_goal } = self;
         if !leader.borrow().is_me {
-            continue;
+            return Ok(NextRun::OnTrigger);
         }
         let now = map.watch().borrow().clone();
+        // Instances do not announce the values that they run with, so the leader keeps asking.
+        let next_round = NextRun::Within(INTERVAL * (1 + now.databases.len() / DATABASES_AN_INTERVAL) as u32);
         if let Some(command) = now.adopt_file_values() {
             if let Err(error) = map.propose(command).await {
                 tracing::debug!(%error, "the cluster's settings are not recorded yet");
             }
-            continue;
+            return Ok(next_round);
         }
         // Its revision changes with every statement that sets a parameter.
-        let Some(goal) = now.capacity_goal() else { continue };
+        let Some(goal) = now.capacity_goal() else { return Ok(next_round) };
         let same_goal = last_goal.replace(goal) == Some(goal);
         taken.retain(|id, _| same_goal && now.databases.contains_key(id));
         let reports = ask_capacities(peers.as_ref(), &now, REPORTS_DEADLINE).await;
@@ -66,14 +87,14 @@ pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers
                 }
             }
         }
-        futures::future::join_all(steps).await;
+        futures::future::join_all(steps).await.into_iter().collect::<Result<(), String>>()?;
+        Ok(next_round)
     }
 }
 
 /// A change that makes no progress must not restart and switch a database all the time.
 fn pause_after(steps: u32) -> Duration {
-    let seconds = steps.checked_sub(FREE_STEPS).map_or(0, |extra| 2u64.saturating_pow(extra));
-    Duration::from_secs(seconds.min(LONGEST_PAUSE_S))
+    steps.checked_sub(FREE_STEPS).map_or(Duration::ZERO, |extra| STEP_BACKOFF.delay_after(extra + 1))
 }
 
 struct Rollout<'a> {
@@ -84,7 +105,7 @@ struct Rollout<'a> {
 }
 
 impl Rollout<'_> {
-    async fn take(self, step: RolloutStep) {
+    async fn take(self, step: RolloutStep) -> Result<(), String> {
         let database = self.database.id;
         tracing::info!(%database, ?step, "applying settings");
         let outcome = match step {
@@ -96,9 +117,10 @@ impl Rollout<'_> {
             RolloutStep::RollBack(node, why, kept) => self.roll_back(node, &why, &kept).await,
             RolloutStep::Done | RolloutStep::Wait(_) | RolloutStep::Failed(..) => Ok(()),
         };
-        if let Err(error) = outcome {
+        outcome.map_err(|error| {
             tracing::warn!(%database, error, "a step towards new settings was not taken");
-        }
+            format!("new settings were not applied to {database}: {error}")
+        })
     }
 
     async fn roll_back(&self, node: NodeId, why: &str, kept: &ParameterChanges) -> Result<(), String> {

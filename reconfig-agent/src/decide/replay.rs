@@ -1,6 +1,7 @@
 //! Detects from samples that a standby has stopped receiving or replaying WAL, and decides when to repair it.
 
 use quorate_model::Lsn;
+use quorate_tasks::Backoff;
 use std::time::Duration;
 
 /// One sample of a running standby.
@@ -86,7 +87,8 @@ impl ReplayWatch {
     /// cannot get its position while replay is paused.
     pub fn take_repair(&mut self, follows: bool) -> bool {
         let Some((fault, lasted)) = self.fault else { return false };
-        let due = fault.limits().1.is_some_and(|after| lasted.as_secs() >= after << self.repairs.min(5))
+        let backoff = fault.limits().1.map(Duration::from_secs).map(|first| Backoff::new(first, 32 * first));
+        let due = backoff.is_some_and(|backoff| lasted >= backoff.delay_after(self.repairs + 1))
             || fault == ReplayFault::Paused && !follows;
         if due {
             (self.fault, self.repairs) = (None, self.repairs + 1);

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use postgres_protocol::escape::escape_literal;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
+use quorate_tasks::spawn_once;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedRwLockReadGuard;
@@ -107,7 +108,7 @@ impl Instance {
                     .connect_raw(stream, NoTls)
                     .await;
                 let (client, connection) = connected.map_err(|error| InstanceError::sql(WHAT, &error))?;
-                tokio::spawn(connection);
+                spawn_once("instance.sql_connection", connection);
                 Ok(client)
             })
             .await

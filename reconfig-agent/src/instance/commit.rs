@@ -10,8 +10,8 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::growing_pause::GrowingPause;
 use super::log_filter;
+use super::polling::pause_poll;
 use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::sync_names::SyncStandbyNames;
@@ -19,8 +19,10 @@ use super::{Inner, Instance};
 use crate::controls;
 use quorate_model::configuration::{SINGLE_SYNC_NAMES, sync_names_setting};
 use quorate_model::{Epoch, Lsn};
+use quorate_tasks::spawn_once_on;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 const SYNC_NAMES_DEADLINE: Duration = Duration::from_secs(5);
@@ -109,11 +111,11 @@ impl Inner {
         // The postmaster reloads before it signals its children, so new sessions have any value that an
         // existing one shows.
         let session = self.sessions.quick(SYNC_NAMES_DEADLINE).await?;
-        let poll = GrowingPause::from(RELOAD_POLL);
+        let began = Instant::now();
         while session.row(WHAT, "SHOW synchronous_standby_names").await?.text(0)
             != Some(sync_names_setting(names))
         {
-            poll.pause().await;
+            pause_poll(RELOAD_POLL, began.elapsed()).await;
         }
         self.sessions.keep(session);
         *self.sync_names_in_force.lock() = Some(in_force);
@@ -228,7 +230,7 @@ impl Drop for Waiter {
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (inner, backend) = (self.inner.clone(), self.backend);
-        runtime.spawn(async move {
+        spawn_once_on("instance.end_barrier", &runtime, async move {
             let end = format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE pid = {backend} AND application_name = '{WAITER}' AND usename = current_user"

@@ -7,6 +7,7 @@ use super::vacuum::ANALYZER;
 use super::{Inner, Instance};
 use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn, Position, Timeline};
+use quorate_tasks::spawn_once;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -213,7 +214,7 @@ impl Inner {
         if !fresh {
             size.asked = Some((now, flushed));
             let inner = self.clone();
-            tokio::spawn(async move { inner.refresh_size().await });
+            spawn_once("instance.measure_size", async move { inner.refresh_size().await });
         }
         size.bytes
     }

@@ -16,7 +16,7 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::growing_pause::GrowingPause;
+use super::polling::pause_poll;
 use super::segment_size::segments;
 use super::session::{SqlRow, SqlSession, within};
 use super::wal::{self, Tail};
@@ -121,7 +121,7 @@ impl Inner {
         session: &SqlSession,
         mut detached: bool,
     ) -> Result<(Position, Option<LogEnd>), InstanceError> {
-        let (poll, began) = (GrowingPause::from(POLL), Instant::now());
+        let began = Instant::now();
         for look in 0u32.. {
             if look == WAKE_AFTER_POLLS {
                 self.reload();
@@ -144,7 +144,7 @@ impl Inner {
                             }
                         }
                     }
-                    poll.pause().await;
+                    pause_poll(POLL, began.elapsed()).await;
                     continue;
                 }
             };
@@ -200,9 +200,9 @@ impl Inner {
         );
         let _no_writer = self.epoch_writer.lock().await;
         let end = session.row(WHAT, END).await?;
-        let poll = GrowingPause::from(POLL);
+        let began = Instant::now();
         while session.row(WHAT, &writing).await?.is_true(0)? {
-            poll.pause().await;
+            pause_poll(POLL, began.elapsed()).await;
         }
         let epoch = epoch_of(&session.row(WHAT, EPOCH_ROW).await?, 0)?;
         Ok(Position { epoch, lsn: end.lsn(0)?, timeline: timeline_of(&end, 1)? })

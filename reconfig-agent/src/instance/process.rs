@@ -9,7 +9,8 @@ use super::patience::Asked;
 use super::server_log::{LOG_LIMIT_BYTES, ServerLog, free_start_of_log};
 use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
-use super::{Inner, files, orphan, spawn};
+use super::{Inner, Instance, files, orphan, spawn};
+use quorate_tasks::{Task, begin_run, spawn_once, waiting};
 use renewal::{OutwardSigns, SessionRenewal};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::io::{Read, Seek, SeekFrom};
@@ -103,6 +104,14 @@ impl Drop for QuitOnDrop {
     }
 }
 
+impl Instance {
+    /// Whether statements should succeed. If not, the replica's report says why, and their errors are no task's failure.
+    pub(crate) fn accepts_sql(&self) -> bool {
+        let is_running = matches!(*self.inner.process.borrow(), PostmasterState::Running { .. });
+        is_running && !self.inner.without_sql.is_active() && self.inner.refusal.lock().is_none()
+    }
+}
+
 /// Starts `postgres` and its watcher task on a prepared data directory.
 pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let mut command = spawn::command(&inner.pg.bin("postgres"), &inner.user, Signal::QUIT);
@@ -120,7 +129,12 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     *inner.refusal.lock() = None;
     inner.process.send_replace(PostmasterState::Starting { pid });
     tracing::info!(database = %inner.database, replica = %inner.replica, pid, "postmaster started");
-    tokio::spawn(watch(inner.clone(), postmaster, child, log));
+    Task::new("instance.watch_postmaster")
+        .subject(inner.replica)
+        .woken_by("exit")
+        .woken_by("timer")
+        .critical_until_done(watch(inner.clone(), postmaster, child, log))
+        .spawn();
     Ok(())
 }
 
@@ -132,6 +146,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
         never = probe_forever(&inner, &postmaster) => match never {},
         never = inner.receive_during_replay() => match never {},
     };
+    let _run = begin_run();
     // The child is reaped, so the signal has no effect.
     drop(quit_on_drop);
     *inner.postmaster.lock() = None;
@@ -177,7 +192,8 @@ enum Never {}
 async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Never {
     let pid = postmaster.pid;
     let asked = Asked::new(pid);
-    let first = startup_probe::first_session(inner, pid, &asked).await;
+    let first =
+        waiting("the first connection", Box::pin(startup_probe::first_session(inner, pid, &asked))).await;
     let admitted = asked.answer(PROBE_DEADLINE, inner.admit_roles(&first)).await;
     let mut session = matches!(admitted, Some(Ok(()))).then_some(first);
     inner.process.send_replace(PostmasterState::Running { pid });
@@ -192,6 +208,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         let is_refusing = inner.refusal.lock().is_some();
         let interval = if is_standby { STANDBY_PROBE_INTERVAL } else { PROBE_INTERVAL };
         tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { interval }).await;
+        let _run = begin_run();
         if looked.elapsed() >= LOOK_INTERVAL {
             looked = Instant::now();
             let log_bytes = std::fs::metadata(&inner.paths.log).ok().map(|log| log.len());
@@ -202,7 +219,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
                     tokio::task::spawn_blocking(move || free_start_of_log(&log));
                 }
             }
-            tokio::spawn(admit_new_roles(inner.clone()));
+            spawn_once("instance.admit_roles", admit_new_roles(inner.clone()));
         }
         let answer = match postmaster.is_stopped() {
             true => None,

@@ -10,7 +10,7 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
-use super::growing_pause::GrowingPause;
+use super::polling::pause_poll;
 use super::position::timeline_of;
 use super::session::{SqlPurpose, SqlRow, within};
 use super::{Inner, Instance, wal};
@@ -18,6 +18,7 @@ use quorate_model::{Epoch, Lsn, Timeline};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Ending recovery copies one segment and flushes it; storage that is slow for this long is not fit for a primary.
 pub const PROMOTE_DEADLINE: Duration = Duration::from_secs(30);
@@ -64,9 +65,9 @@ impl Inner {
             blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
             self.signal_promotion().await?;
             let promoted = async {
-                let poll = GrowingPause::from(POLL);
+                let began = Instant::now();
                 while self.is_in_recovery(QUICK).await? {
-                    poll.pause().await;
+                    pause_poll(POLL, began.elapsed()).await;
                 }
                 Ok::<_, InstanceError>(())
             };
@@ -96,12 +97,13 @@ impl Inner {
     /// lose the commits that the daemon has received and acknowledged on the new timeline.
     async fn wait_for_received_timeline(self: &Arc<Self>) -> Result<(), InstanceError> {
         drop(self.backlog.receiving.lock().await);
-        let (received, poll) = (self.backlog.known.lock().received_timeline, GrowingPause::from(POLL));
+        let received = self.backlog.known.lock().received_timeline;
+        let began = Instant::now();
         while received > self.timeline.seen()
             && !self.waits_for_log()
             && self.replayed_timeline().await? < received
         {
-            poll.pause().await;
+            pause_poll(POLL, began.elapsed()).await;
         }
         Ok(())
     }

@@ -3,13 +3,14 @@
 use super::Instance;
 use super::error::InstanceError;
 use super::files::blocking;
-use super::growing_pause::GrowingPause;
+use super::polling::pause_poll;
 use super::session::{SqlPurpose, SqlSession, within};
 use quorate_model::Lsn;
 use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_pg_files::relation;
 use std::ops::Range;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const WHAT: &str = "scrubbing";
 const QUICK: Duration = Duration::from_secs(5);
@@ -28,10 +29,10 @@ impl Instance {
     }
 
     pub async fn until_applied(&self, lsn: Lsn) -> Result<(), InstanceError> {
-        let poll = GrowingPause::from(Duration::from_millis(10));
+        let began = Instant::now();
         within("waiting for replay", REPLAY_DEADLINE, async {
             while self.applied_lsn().await? < lsn {
-                poll.pause().await;
+                pause_poll(Duration::from_millis(10), began.elapsed()).await;
             }
             Ok(())
         })

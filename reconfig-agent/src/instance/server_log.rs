@@ -7,6 +7,7 @@ use super::error::InstanceError;
 use super::files::blocking;
 use super::settings::SUPERUSER;
 use super::{Inner, log_filter};
+use quorate_tasks::{NextRun, Task, TaskResult, report_success, waiting};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -14,6 +15,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::process::Command;
@@ -71,32 +73,37 @@ impl ServerLog {
         };
         let (socket, from) = { connect }().map_err(InstanceError::file("opening", &inner.paths.log))?;
         let log = Arc::new(ServerLog { socket, file: file.into(), rules: inner.log_rules.clone(), from });
-        tokio::spawn(log.clone().run());
+        Task::new("instance.write_log")
+            .subject(inner.replica)
+            .woken_by("output")
+            .repeat(log.clone(), |log| Box::pin(ServerLog::run(log)))
+            .spawn();
         Ok(log)
     }
 
-    async fn run(self: Arc<Self>) {
-        while self.socket.readable().await.is_ok() {
-            // Readiness is cleared before the pass, so that a message that arrives after it wakes the task again.
-            let _ = self.socket.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
-            loop {
-                match self.pass().await {
-                    PassEnd::Empty => break,
-                    PassEnd::More => {}
-                    PassEnd::Closed => return,
-                }
+    /// A run begins with a pass, because one that failed may have left messages behind.
+    async fn run(self: &Arc<Self>) -> TaskResult {
+        // Readiness is cleared before the pass, so that a message that arrives after it wakes the task again.
+        let _ = self.socket.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        match self.pass().await? {
+            PassEnd::Empty => {
+                report_success();
+                waiting("output", self.socket.readable()).await?;
             }
+            PassEnd::More => {}
+            PassEnd::Closed => return Ok(NextRun::Never),
         }
+        Ok(NextRun::Within(Duration::ZERO))
     }
 
     /// Returns when what was written before the call is in the file.
     pub async fn flush(self: &Arc<Self>) {
-        self.pass().await;
+        let _ = self.pass().await;
     }
 
-    async fn pass(self: &Arc<Self>) -> PassEnd {
+    async fn pass(self: &Arc<Self>) -> Result<PassEnd, InstanceError> {
         let log = self.clone();
-        blocking("writing the log", move || Ok(log.copy_messages())).await.unwrap_or(PassEnd::Closed)
+        blocking("writing the log", move || Ok(log.copy_messages())).await
     }
 
     fn copy_messages(&self) -> PassEnd {

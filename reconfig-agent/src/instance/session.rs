@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, poll_fn};
 use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_model::tenants::maintenance_database;
+use quorate_tasks::spawn_once;
 use quorate_transport::connect_unlinked;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -109,7 +110,7 @@ impl SqlSession {
             let warnings = Arc::new(Mutex::new(Vec::new()));
             let heard = warnings.clone();
             // Notices are delivered before the result that follows them, so a caller with the result sees them.
-            let driver = tokio::spawn(async move {
+            let driver = spawn_once("instance.sql_connection", async move {
                 while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                     if let AsyncMessage::Notice(notice) = message
                         && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")

@@ -6,6 +6,7 @@
 
 use super::error::InstanceError;
 use super::user::OsUser;
+use quorate_tasks::{Task, begin_run};
 use rustix::process::{Pid, Signal};
 use std::io;
 use std::path::Path;
@@ -85,7 +86,11 @@ fn spawner() -> io::Result<mpsc::Sender<Request>> {
     static SPAWNER: OnceLock<io::Result<mpsc::Sender<Request>>> = OnceLock::new();
     let made = SPAWNER.get_or_init(|| {
         let (sender, requests) = mpsc::channel::<Request>(QUEUE_LIMIT);
-        std::thread::Builder::new().name("spawner".into()).spawn(move || serve(requests))?;
+        // Every postmaster ends with this thread.
+        let task = Task::new("instance.start_programs").woken_by("request").critical(serve(requests));
+        std::thread::Builder::new()
+            .name("spawner".into())
+            .spawn(move || futures::executor::block_on(task.into_future()))?;
         Ok(sender)
     });
     match made {
@@ -94,12 +99,13 @@ fn spawner() -> io::Result<mpsc::Sender<Request>> {
     }
 }
 
-fn serve(mut requests: mpsc::Receiver<Request>) {
+async fn serve(mut requests: mpsc::Receiver<Request>) {
     // Children inherit this thread's priority. They get the one that the daemon was started with, its main thread's.
     if let Ok(usual) = rustix::process::getpriority_process(Some(rustix::process::getpid())) {
         let _ = rustix::process::setpriority_process(None, usual);
     }
-    while let Some(mut request) = requests.blocking_recv() {
+    while let Some(mut request) = requests.recv().await {
+        let _run = begin_run();
         let _runtime = request.runtime.enter();
         let spawned = request.command.spawn();
         if let Err(Ok(orphan)) = request.reply.send(spawned) {

@@ -6,6 +6,7 @@ use super::make_users;
 use super::user::{OsUser, UserError};
 use parking_lot::Mutex;
 use quorate_model::ServerId;
+use quorate_tasks::once;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -119,7 +120,7 @@ impl TenantUsers {
             return;
         }
         let (users, count) = (self.clone(), count.min(MAX_USERS));
-        let make = move || {
+        let making = async move {
             let (made, own) = (make_users::make(count), numbered(&users.shared));
             let mut pool = users.pool.lock();
             pool.is_growing = false;
@@ -134,6 +135,7 @@ impl TenantUsers {
                 pool.failed_at = Some(Instant::now());
             }
         };
+        let make = move || futures::executor::block_on(once("instance.make_users", making));
         pool.is_growing = std::thread::Builder::new().name("make-users".to_owned()).spawn(make).is_ok();
     }
 }

@@ -13,6 +13,7 @@ use super::files::{self, Durability};
 use super::log_filter::SESSION_MARK;
 use super::paths::{Paths, RESTORED_MARK};
 use super::{Inner, Instance};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,9 +65,15 @@ impl Inner {
     pub async fn storage_failed(self: &Arc<Self>, failure: String) {
         tracing::error!(database = %self.database, replica = %self.replica, failure, "the storage failed; the replica is not started again");
         *self.storage_failure.lock() = Some(failure.clone());
-        if let Err(error) = self.write_mark(failure.clone()).await {
+        if let Err(error) = self.write_mark(failure).await {
             tracing::error!(replica = %self.replica, %error, "the storage failure marker could not be written yet");
-            tokio::spawn(self.clone().mark_later(failure));
+            Task::new("instance.mark_unusable")
+                .subject(self.replica)
+                .woken_by("storage failure")
+                .first_run_after(MARK_RETRY)
+                .backoff(Backoff::new(MARK_RETRY, MARK_RETRY))
+                .repeat(self.clone(), |inner| Box::pin(inner.retry_mark()))
+                .spawn();
         }
     }
 
@@ -75,19 +82,15 @@ impl Inner {
         files::blocking("marking the replica", move || paths.mark_unusable(&failure)).await
     }
 
-    /// Retries until the marker is written or the data is gone.
-    async fn mark_later(self: Arc<Self>, failure: String) {
-        loop {
-            tokio::time::sleep(MARK_RETRY).await;
-            let is_gone = matches!(self.paths.root.try_exists(), Ok(false));
-            if is_gone || self.storage_failure.lock().is_none() {
-                return;
-            }
-            if self.write_mark(failure.clone()).await.is_ok() {
-                tracing::info!(replica = %self.replica, "the mark of its failed storage is written now");
-                return;
-            }
+    /// Fails until the marker is written or the data is gone.
+    async fn retry_mark(&self) -> TaskResult {
+        let is_gone = matches!(self.paths.root.try_exists(), Ok(false));
+        let failure = self.storage_failure.lock().clone();
+        if let Some(failure) = failure.filter(|_| !is_gone) {
+            self.write_mark(failure).await?;
+            tracing::info!(replica = %self.replica, "the mark of its failed storage is written now");
         }
+        Ok(NextRun::Never)
     }
 }
 

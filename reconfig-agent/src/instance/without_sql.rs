@@ -8,12 +8,13 @@ use super::Inner;
 use super::control::ControlData;
 use super::error::InstanceError;
 use super::files::blocking;
-use super::growing_pause::GrowingPause;
+use super::polling::pause_poll;
 use super::wal_scan::{LogEnd, ScanStart, WHAT, WalScan};
 use quorate_model::{Lsn, Timeline};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 const POLL: Duration = Duration::from_millis(2);
 
@@ -60,7 +61,7 @@ impl Inner {
 
     /// The exact end of the WAL, or `None` if the instance accepts SQL. The caller has cut the tunnel and bounds the wait.
     pub async fn end_without_sql(&self) -> Result<Option<LogEnd>, InstanceError> {
-        let poll = GrowingPause::from(POLL);
+        let began = Instant::now();
         while self.without_sql.is_active() {
             if self.waits_for_log() {
                 let end = self.scan_log().await?;
@@ -69,7 +70,7 @@ impl Inner {
                     return Ok(Some(end));
                 }
             }
-            poll.pause().await;
+            pause_poll(POLL, began.elapsed()).await;
         }
         Ok(None)
     }

@@ -17,10 +17,12 @@ use super::slot_state::{AnchorState, SlotsState, StandbyAnchor};
 use crate::decide::slots::ANCHOR;
 use crate::instance::{Instance, PostmasterState};
 use primary::SlotRecorder;
-use quorate_model::{Database, DatabaseId, InstanceRole, Lsn, PartitionMap, ReplicaReport, SlotsReport};
+use quorate_model::{
+    Database, DatabaseId, InstanceRole, Lsn, PartitionMap, Phase, ReplicaReport, SlotsReport,
+};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, report_failure, report_success};
 use standby::AnchorFollower;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -35,6 +37,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const STANDBY_PATIENCE: Duration = Duration::from_secs(300);
 /// A standby whose rounds fail for longer, for whatever reason, may become a voter without an anchor.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(30);
+/// Creating or advancing the anchor can take minutes, and reports no progress.
+const ANCHOR_STUCK_AFTER: Duration = Duration::from_secs(1_800);
 
 /// The copies in another region keep no slots.
 fn keeps_slots(map: &PartitionMap, database: DatabaseId) -> Option<&Database> {
@@ -83,32 +87,20 @@ impl Agent {
         }
     }
 
-    /// Whether [`Agent::keep_slots`] has ended, and `logical` has been turned on since.
-    pub(super) fn needs_slot_keeper(&self, replica: &LocalReplica) -> bool {
-        keeps_slots(&self.map(), replica.database).is_some() && replica.logical.is_unkept.swap(false, Relaxed)
-    }
-
-    /// Runs until the replica is gone, or has no slots and needs none.
-    pub(super) async fn keep_slots(self, replica: Arc<LocalReplica>) {
-        let Some(instance) = replica.instance.real() else { return };
-        let at_rest = instance.clone();
-        let mut has_slots =
-            tokio::task::spawn_blocking(move || at_rest.has_logical_slots()).await.unwrap_or(true);
-        while !replica.state().is_gone {
-            if keeps_slots(&self.map(), replica.database).is_some() {
-                has_slots = true;
-                tokio::select! {
-                    () = self.take_rounds(&replica, instance) => {}
-                    () = self.move_anchor(&replica, instance) => {}
-                }
-                *replica.logical.state.lock() = SlotsState::default();
-            } else if has_slots {
-                has_slots = drop_all(&replica, instance).await.is_err();
-            } else {
-                return replica.logical.is_unkept.store(true, Relaxed);
-            }
-            sleep(ROUND).await;
-        }
+    pub(super) fn slots_task(&self, replica: &Arc<LocalReplica>, instance: &Instance) -> TaskFuture {
+        let keeper = SlotKeeper {
+            agent: self.clone(),
+            replica: replica.clone(),
+            instance: instance.clone(),
+            has_slots: None,
+        };
+        Task::new("agent.keep_logical_slots")
+            .subject(replica.id)
+            .on_change("map", self.0.watch.clone())
+            .woken_by("consumer")
+            .woken_by("timer")
+            .min_pause(ROUND)
+            .repeat(keeper, |keeper| Box::pin(keeper.run()))
     }
 
     async fn take_rounds(&self, replica: &LocalReplica, instance: &Instance) {
@@ -148,6 +140,12 @@ impl Agent {
                     failing_since.is_some_and(|since| since.elapsed() > FAILURE_PATIENCE);
                 followed
             };
+            match &outcome {
+                Err(error) if database.phase == Phase::Stable && instance.accepts_sql() => {
+                    report_failure(error)
+                }
+                _ => report_success(),
+            }
             let error = outcome.err().map(|error| error.to_string()).unwrap_or_default();
             if error != last_error && !error.is_empty() {
                 tracing::info!(database = %database.id, replica = %replica.id, error, "the logical slots are not kept yet");
@@ -163,47 +161,130 @@ impl Agent {
             }
         }
     }
+}
 
-    /// Apart from the rounds, since it can take minutes.
-    async fn move_anchor(&self, replica: &LocalReplica, instance: &Instance) {
-        let mut due = Instant::now();
-        loop {
-            sleep(ROUND / 4).await;
-            let _moving = replica.logical.moving.lock().await;
-            let (began, pid, anchor, settled) = {
-                let state = replica.logical.state.lock();
-                let awaited =
-                    state.standbys.values().filter(|standby| standby.heard.elapsed() < STANDBY_PATIENCE);
-                let anchor = match state.anchor {
-                    AnchorState::Held(floor) => {
-                        AnchorState::Held(awaited.filter_map(|standby| standby.hold).fold(floor, Lsn::min))
-                    }
-                    other => other,
-                };
-                (Instant::now(), state.pid, anchor, state.settled)
-            };
-            let moved = match anchor {
-                AnchorState::Due => make_anchor(instance).await.map(|()| Some(Lsn(0))),
-                AnchorState::Held(target) if settled < target && due <= began => {
-                    let advanced =
-                        async { Ok(instance.slot_session().await?.advance_anchor(target).await?) }.await;
-                    due = began + (ADVANCE_DIVISOR * began.elapsed()).clamp(ADVANCE_EVERY, LONGEST_PAUSE);
-                    advanced
-                }
-                _ => continue,
-            };
-            let mut state = replica.logical.state.lock();
-            match moved {
-                Ok(Some(before)) if state.pid == pid => state.settled = before,
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::info!(database = %replica.database, replica = %replica.id, %error, "the anchor has not moved")
-                }
+struct SlotKeeper {
+    agent: Agent,
+    replica: Arc<LocalReplica>,
+    instance: Instance,
+    /// `None` until the instance's files have been checked.
+    has_slots: Option<bool>,
+}
+
+impl SlotKeeper {
+    /// A run lasts while `logical` is on. Otherwise it drops the slots that are left.
+    async fn run(&mut self) -> TaskResult {
+        let SlotKeeper { agent, replica, instance, has_slots } = self;
+        if replica.state().is_gone {
+            return Ok(NextRun::OnTrigger);
+        }
+        if keeps_slots(&agent.map(), replica.database).is_some() {
+            *has_slots = Some(true);
+            let _reset = ResetSlotsOnDrop(replica);
+            // Both are polled here, so that the anchor stops moving before the state is reset.
+            tokio::select! {
+                () = agent.take_rounds(replica, instance) => {}
+                () = AnchorMover::task(replica, instance).into_future() => {}
             }
-            if anchor == AnchorState::Due {
-                state.anchor = AnchorState::Absent;
+            return Ok(NextRun::Within(ROUND));
+        }
+        if has_slots.is_none() {
+            let at_rest = instance.clone();
+            *has_slots = Some(tokio::task::spawn_blocking(move || at_rest.has_logical_slots()).await?);
+        }
+        if *has_slots == Some(true)
+            && let Err(error) = drop_all(replica, instance).await
+        {
+            return if instance.accepts_sql() { Err(error.into()) } else { Ok(NextRun::Within(ROUND)) };
+        }
+        *has_slots = Some(false);
+        Ok(NextRun::OnTrigger)
+    }
+}
+
+/// The reset also answers those who wait for a round, even if the task is cancelled.
+struct ResetSlotsOnDrop<'a>(&'a LocalReplica);
+
+impl Drop for ResetSlotsOnDrop<'_> {
+    fn drop(&mut self) {
+        *self.0.logical.state.lock() = SlotsState::default();
+    }
+}
+
+/// Creates and advances the anchor, apart from the rounds because that can take minutes.
+struct AnchorMover {
+    replica: Arc<LocalReplica>,
+    instance: Instance,
+    /// When the anchor may advance again.
+    due: Instant,
+    /// Why the last advance failed. It stays the task's result while that advance is still needed.
+    error: Option<String>,
+}
+
+impl AnchorMover {
+    fn task(replica: &Arc<LocalReplica>, instance: &Instance) -> TaskFuture {
+        let mover = AnchorMover {
+            replica: replica.clone(),
+            instance: instance.clone(),
+            due: Instant::now(),
+            error: None,
+        };
+        Task::new("agent.move_anchor")
+            .subject(replica.id)
+            .every(ROUND / 4)
+            .backoff(Backoff::new(ROUND / 4, ROUND))
+            .stuck_after(ANCHOR_STUCK_AFTER)
+            .repeat(mover, |mover| Box::pin(mover.run()))
+    }
+
+    fn result(&self) -> TaskResult {
+        match &self.error {
+            Some(error) if self.instance.accepts_sql() => Err(error.into()),
+            _ => Ok(NextRun::OnTrigger),
+        }
+    }
+
+    async fn run(&mut self) -> TaskResult {
+        let replica = &self.replica;
+        let instance = &self.instance;
+        let _moving = replica.logical.moving.lock().await;
+        let (began, pid, anchor, settled) = {
+            let state = replica.logical.state.lock();
+            let awaited =
+                state.standbys.values().filter(|standby| standby.heard.elapsed() < STANDBY_PATIENCE);
+            let anchor = match state.anchor {
+                AnchorState::Held(floor) => {
+                    AnchorState::Held(awaited.filter_map(|standby| standby.hold).fold(floor, Lsn::min))
+                }
+                other => other,
+            };
+            (Instant::now(), state.pid, anchor, state.settled)
+        };
+        let moved = match anchor {
+            AnchorState::Due => make_anchor(instance).await.map(|()| Some(Lsn(0))),
+            AnchorState::Held(target) if settled < target && self.due <= began => {
+                let advanced =
+                    async { Ok(instance.slot_session().await?.advance_anchor(target).await?) }.await;
+                self.due = began + (ADVANCE_DIVISOR * began.elapsed()).clamp(ADVANCE_EVERY, LONGEST_PAUSE);
+                advanced
+            }
+            AnchorState::Held(target) if settled < target => return self.result(),
+            _ => return Ok(NextRun::OnTrigger),
+        };
+        self.error = moved.as_ref().err().map(ToString::to_string);
+        let mut state = replica.logical.state.lock();
+        match moved {
+            Ok(Some(before)) if state.pid == pid => state.settled = before,
+            Ok(_) => {}
+            Err(error) => {
+                tracing::info!(database = %replica.database, replica = %replica.id, %error, "the anchor has not moved")
             }
         }
+        if anchor == AnchorState::Due {
+            state.anchor = AnchorState::Absent;
+        }
+        drop(state);
+        self.result()
     }
 }
 

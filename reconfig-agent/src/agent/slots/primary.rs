@@ -13,6 +13,7 @@ use quorate_model::slots::{LOST_SLOTS, RESERVED_SENDERS, SLOT_NAMES, SLOTS_FILE}
 use quorate_model::{
     Command, Database, DatabaseId, Event, EventKind, Facts, Lsn, PartitionMap, SlotReport, SlotsReport,
 };
+use quorate_tasks::spawn_once;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -213,19 +214,22 @@ impl SlotRecorder {
         for (name, why) in lost {
             if self.told.insert(name.clone()) {
                 tracing::warn!(database = %database.id, slot = name, why, "a logical slot is lost");
-                tokio::spawn(agent.clone().tell_of_loss(Event {
-                    id: 0,
-                    at_ms: quorate_clock::unix_ms(),
-                    database: database.id,
-                    target: map.full_name(database),
-                    kind: EventKind::SlotLost,
-                    epoch: database.epoch,
-                    reason: format!("slot {name} is lost: {why}"),
-                    reported_by: Some(agent.0.node),
-                    from: None,
-                    to: None,
-                    steps: Vec::new(),
-                }));
+                spawn_once(
+                    "agent.record_lost_slot",
+                    agent.clone().tell_of_loss(Event {
+                        id: 0,
+                        at_ms: quorate_clock::unix_ms(),
+                        database: database.id,
+                        target: map.full_name(database),
+                        kind: EventKind::SlotLost,
+                        epoch: database.epoch,
+                        reason: format!("slot {name} is lost: {why}"),
+                        reported_by: Some(agent.0.node),
+                        from: None,
+                        to: None,
+                        steps: Vec::new(),
+                    }),
+                );
             }
             if survey.slots.get(name).is_none_or(|live| live.plugin.is_some()) {
                 self.buried.remove(name);

@@ -11,6 +11,7 @@ use crate::protocol::{
 };
 use quorate_model::settings::COPY_RATE;
 use quorate_model::{Database, Epoch};
+use quorate_tasks::waiting;
 use quorate_transport::{Request, TypedCalls};
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -87,7 +88,7 @@ impl AnchorFollower {
         if has_anchor || floor.is_none() || failures >= MAX_FAILURES && failed_at.elapsed() < AFTER_FAILURES {
             return Ok(());
         }
-        let installed = self.install(&source, &survey).await;
+        let installed = waiting("the primary's anchor", Box::pin(self.install(&source, &survey))).await;
         self.failures = Some((failures + 1, Instant::now()));
         installed
     }

@@ -7,6 +7,7 @@ use crate::coordinator::step_timer::StepTimer;
 use crate::decide::{Order, OrderAction, OrderError, OrderKind, OrderReply};
 use crate::protocol::ExecuteOrder;
 use quorate_model::{Database, DatabaseId, NodeId, Phase};
+use quorate_tasks::spawn_once;
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl Actor {
         let id = database.id;
         let given =
             SentOrder { kind, replica: order.replica, epoch: order.epoch, phase: database.phase.name() };
-        tokio::spawn(async move {
+        spawn_once("coordinator.order", async move {
             let outcome = send_order(&peers, node, order, deadline).await;
             let _ = inbox.send(CoordinatorEvent::OrderFinished { database: id, sent: given, outcome }).await;
         });

@@ -10,6 +10,7 @@ use quorate_clock::unix_ms;
 use quorate_model::{
     Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, OperationId, OperationStep,
 };
+use quorate_tasks::spawn_once;
 
 /// A step that the map does not show by then is proposed again.
 const ADVANCE_AGAIN_MS: u64 = 500;
@@ -22,7 +23,7 @@ impl Actor {
         failpoint::hit(point.scope, "before", point.step);
         let (map, inbox) = (self.map.clone(), self.inbox.clone());
         let command = Command::Claim { operation, attempt, owner: self.me, now_ms: unix_ms() };
-        tokio::spawn(async move {
+        spawn_once("coordinator.propose", async move {
             let outcome = map.propose(command).await;
             let _ = inbox.send(CoordinatorEvent::Claimed { operation, point, outcome }).await;
         });
@@ -62,7 +63,7 @@ impl Actor {
     pub(super) fn spawn_progress(&mut self, command: Command, point: FailpointSite) {
         failpoint::hit(point.scope, "before", point.step);
         let map = self.map.clone();
-        let proposal = tokio::spawn(async move {
+        let proposal = spawn_once("coordinator.propose", async move {
             match map.propose(command).await {
                 Ok(_) => failpoint::hit(point.scope, "after", point.step),
                 Err(error) => tracing::debug!(%error, "an operation's step was not recorded"),
@@ -83,7 +84,7 @@ impl Actor {
         let (map, inbox) = (self.map.clone(), self.inbox.clone());
         let (database, version) = (database.id, database.version);
         let command = proposal.with_event(command);
-        tokio::spawn(async move {
+        spawn_once("coordinator.propose", async move {
             let outcome = map.propose(command).await;
             let _ =
                 inbox.send(CoordinatorEvent::Proposed { database, version, proposal, point, outcome }).await;

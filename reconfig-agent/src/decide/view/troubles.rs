@@ -2,8 +2,10 @@
 
 use super::ClusterView;
 use quorate_model::{DatabaseId, NodeId, RunState};
+use quorate_tasks::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// Filled from all reports when it is first needed. Views of the same moment share it by cloning.
 #[derive(Clone, Default)]
@@ -51,15 +53,13 @@ pub struct FailedCopies {
 
 impl FailedCopies {
     pub const REMEMBERED_MS: u64 = 3_600_000;
-    /// After the second failure; doubled with each further one.
-    const FIRST_PAUSE_MS: u64 = 10_000;
-    const LONGEST_PAUSE_MS: u64 = 600_000;
+    const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
     /// Whether the node may be tried again. The first failure causes no pause.
     pub fn may_retry(self, now_ms: u64) -> bool {
         let pause = match self.count {
             0 | 1 => 0,
-            more => (Self::FIRST_PAUSE_MS << (more - 2).min(10)).min(Self::LONGEST_PAUSE_MS),
+            more => Self::BACKOFF.delay_after(more - 1).as_millis() as u64,
         };
         now_ms.saturating_sub(self.last_ms) >= pause
     }

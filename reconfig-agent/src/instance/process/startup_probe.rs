@@ -5,10 +5,11 @@
 
 use super::PostmasterState;
 use crate::instance::error::InstanceError;
-use crate::instance::growing_pause::GrowingPause;
 use crate::instance::patience::Asked;
+use crate::instance::polling::pause_poll;
 use crate::instance::session::{SqlPurpose, SqlSession, within};
 use crate::instance::{Inner, no_links, orphan, stall};
+use quorate_tasks::Backoff;
 use rustix::process::Signal;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -35,7 +36,9 @@ pub async fn first_session(inner: &Arc<Inner>, pid: u32, asked: &Asked) -> SqlSe
 }
 
 async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSession {
-    let (poll, mut attempted, mut pause) = (GrowingPause::from(FIRST_POLL), Instant::now(), FIRST_POLL);
+    let began = Instant::now();
+    let mut attempted = began;
+    let mut backoff = Backoff::new(FIRST_POLL, LONGEST_PAUSE);
     loop {
         if is_ready(inner, pid).await || attempted.elapsed() > BLIND_ATTEMPT {
             let connect = async {
@@ -45,15 +48,12 @@ async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSessio
             };
             match within("probe", CONNECT_DEADLINE, connect).await {
                 Ok(session) => return session,
-                Err(_) if is_ready(inner, pid).await => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(LONGEST_PAUSE);
-                }
+                Err(_) if is_ready(inner, pid).await => backoff.wait().await,
                 Err(_) => {}
             }
             attempted = Instant::now();
         }
-        poll.pause().await;
+        pause_poll(FIRST_POLL, began.elapsed()).await;
     }
 }
 
@@ -68,7 +68,9 @@ async fn is_ready(inner: &Inner, pid: u32) -> bool {
 
 async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> Infallible {
     let (database, replica) = (inner.database, inner.replica);
-    let (mut pause, mut stuck_since) = (REPLAY_POLL, None);
+    let mut backoff = Backoff::new(REPLAY_POLL, LONGEST_PAUSE);
+    let mut pause = backoff.next_delay();
+    let mut stuck_since = None;
     loop {
         tokio::time::sleep(pause).await;
         if !inner.has_asked_for_log() || is_ready(inner, pid).await {
@@ -93,7 +95,7 @@ async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> Infallible {
                 tracing::warn!(%database, %replica, %error, "the standby's position is not known yet")
             }
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = backoff.next_delay();
     }
     tracing::info!(%database, %replica, pid, "the standby accepts no connections yet and takes part without SQL");
     inner.without_sql.begin();

@@ -14,6 +14,7 @@ use super::segment_size::segments;
 use super::{Inner, PostmasterState, no_links, wal};
 use crate::tunnel::WalSource;
 use quorate_model::{Lsn, Timeline};
+use quorate_tasks::{Task, report_failure, report_success, waiting};
 use rustix::process::Signal;
 use segment_writer::SegmentWriter;
 use std::convert::Infallible;
@@ -31,6 +32,8 @@ const WHAT: &str = "receiving WAL";
 /// A standby without a backlog connects sooner.
 const GRACE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A stream may last for hours. After this time it counts as a success.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(5);
 const LOCK_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Ends the blocking stream when its future is dropped.
@@ -45,25 +48,48 @@ impl Drop for ShutdownOnDrop {
 impl Inner {
     /// Runs for as long as the postmaster does.
     pub async fn receive_during_replay(self: &Arc<Self>) -> Infallible {
+        let task = Task::new("instance.receive_wal").subject(self.replica).woken_by("tunnel");
+        task.critical_until_done(self.clone().replace_walreceiver()).await;
+        std::future::pending().await
+    }
+
+    async fn replace_walreceiver(self: Arc<Self>) {
         let Some(source) = self.wal_source.get().filter(|_| self.pg.version().locks_control_file()) else {
-            return std::future::pending().await;
+            return;
         };
         loop {
             source.until_unused().await;
             if timeout(GRACE, source.until_taken()).await.is_ok() {
+                report_success();
                 continue;
             }
             tokio::select! {
                 biased;
-                () = source.until_taken() => {}
-                () = async {
-                    if let Err(error) = self.receive(source).await {
-                        tracing::debug!(database = %self.database, replica = %self.replica, %error, "no WAL is received during replay");
-                        sleep(RETRY_PAUSE).await;
-                    }
-                } => {}
+                () = source.until_taken() => report_success(),
+                () = self.receive_or_pause(source) => {}
             }
         }
+    }
+
+    async fn receive_or_pause(self: &Arc<Self>, source: &WalSource) {
+        let mut receiving = Box::pin(self.receive(source));
+        let outcome = match timeout(ESTABLISHED_AFTER, &mut receiving).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                report_success();
+                waiting("the end of replay", receiving).await
+            }
+        };
+        let Err(error) = outcome else { return report_success() };
+        tracing::debug!(database = %self.database, replica = %self.replica, %error, "no WAL is received during replay");
+        match error {
+            // The standby is not ready for WAL, or its tunnel was cut.
+            InstanceError::Inconsistent | InstanceError::NotRunning | InstanceError::Lost { .. } => {
+                report_success()
+            }
+            error => report_failure(error),
+        }
+        sleep(RETRY_PAUSE).await;
     }
 
     async fn receive(self: &Arc<Self>, source: &WalSource) -> Result<(), InstanceError> {

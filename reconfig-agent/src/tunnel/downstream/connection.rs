@@ -9,13 +9,14 @@ use crate::tunnel::handshake::{ANSWER_LIMIT_BYTES, TunnelError, TunnelPurpose, T
 use crate::tunnel::relay::ReplicationRelay;
 use crate::tunnel::startup::{self, StartupError, StartupRequest};
 use crate::tunnel::telemetry::{TunnelEnd, TunnelTraffic};
+use quorate_tasks::Backoff;
 use quorate_transport::{CallError, LocalStream, PeerStream, StreamKind, decode, encode, read_frame};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// How long a connection may take for its startup packet.
 const STARTUP_LIMIT: Duration = Duration::from_secs(5);
@@ -32,9 +33,7 @@ const OPEN_LIMIT: Duration = Duration::from_secs(2);
 /// How long the primary's node may take to answer: longer than it waits for its own instance.
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
 
-/// Pauses between attempts double from the first to the last.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LAST_PAUSE: Duration = Duration::from_millis(100);
+const CONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(100));
 
 /// Why an attempt to reach the primary failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -169,7 +168,7 @@ pub(super) async fn connect(
 /// Retries until the primary accepts. The caller sets the time limit.
 async fn connect_with_retries(shared: &DownstreamState, guard: &DownstreamGuard) -> PeerStream {
     let (database, replica, route) = (shared.database, shared.replica, &guard.route);
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = CONNECT_BACKOFF.seeded(replica);
     let mut logged = None;
     loop {
         match attempt(shared, guard).await {
@@ -182,8 +181,7 @@ async fn connect_with_retries(shared: &DownstreamState, guard: &DownstreamGuard)
                 }
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(LAST_PAUSE);
+        backoff.wait().await;
     }
 }
 

@@ -14,6 +14,7 @@ use super::telemetry::{self, TunnelEnd};
 use connection::serve_standby;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
+use quorate_tasks::{Task, begin_run};
 use quorate_transport::{LocalStream, PeerStream, Peers};
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -141,11 +142,8 @@ impl Downstream {
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let accepting = accept(shared.clone(), listener, owner, tasks.clone());
-        let stopped = stop.clone();
-        let accepting = async move {
-            let _ = stopped.run_until_cancelled(accepting).await;
-        };
-        tasks.spawn_on(accepting, shared.peers.streams());
+        let task = Task::new("tunnel.accept").subject(replica).woken_by("connection").until(&stop);
+        tasks.spawn_on(task.critical(accepting).into_future(), shared.peers.streams());
         Ok(Downstream { shared, stop, tasks, socket })
     }
 
@@ -362,7 +360,9 @@ async fn accept(
     let stop = CancellationToken::new();
     let _stop_all = stop.clone().drop_guard();
     loop {
-        match listener.accept().await {
+        let accepted = listener.accept().await;
+        let run = begin_run();
+        match accepted {
             Ok((connection, _))
                 if !connection.peer_cred().is_ok_and(|who| callers.contains(&Some(who.uid()))) => {}
             Ok((connection, _)) => {
@@ -381,6 +381,7 @@ async fn accept(
             Err(error) => {
                 let (database, replica) = (shared.database, shared.replica);
                 tracing::warn!(%database, %replica, %error, "a tunnel cannot accept");
+                run.fail(error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

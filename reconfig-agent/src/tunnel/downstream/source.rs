@@ -3,6 +3,7 @@
 use super::connection::relay;
 use super::{DownstreamState, RouteState};
 use crate::tunnel::handshake::TunnelPurpose;
+use quorate_tasks::spawn_once_on;
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ impl WalSource {
         let (ours, theirs) = UnixStream::pair()?;
         theirs.set_nonblocking(true)?;
         let shared = self.0.clone();
-        self.0.peers.streams().spawn(async move {
+        spawn_once_on("tunnel.relay", self.0.peers.streams(), async move {
             let Ok(connection) = tokio::net::UnixStream::from_std(theirs) else { return };
             if let Some(peer) = super::connection::connect(&shared, &guard, &connection).await {
                 relay(&shared, guard, connection, peer).await;
