@@ -19,6 +19,7 @@ use crate::state::{RingAction, RingState};
 use crate::udp::Datagrams;
 use quorate_clock::{BootTime, nanos};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
+use quorate_tasks::begin_run;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -117,6 +118,7 @@ impl<D: Datagrams, M: RingMachine> Driver<D, M> {
                 () = self.udp.readable() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
+            let _run = begin_run();
             self.turn(doubt);
         }
         self.leave();

@@ -11,6 +11,7 @@ use crate::shared::RingShared;
 use crate::udp::{self, Datagrams, Udp};
 use quorate_clock::boot_now;
 use quorate_model::NodeId;
+use quorate_tasks::Task;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -24,6 +25,11 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const MAX_EVENTS: usize = 1_024;
 /// Probe requests queued for the ring; further ones are dropped.
 const MAX_PROBES: usize = 64;
+
+/// The loop returns only after a stop, once it has told the other nodes.
+async fn supervised(ring_loop: impl Future<Output = ()> + Send + 'static) {
+    Task::new("ring.heartbeats").woken_by("datagram").woken_by("timer").critical_until_done(ring_loop).await;
+}
 
 /// A cheaply cloned handle. The ring stops when its token is cancelled, not when its handles are dropped.
 #[derive(Clone)]
@@ -63,7 +69,7 @@ impl Ring {
                     let driver = Driver::new(config, udp, ThisMachine, leases, event_tx, of_thread);
                     // The send fails if the caller cancelled the start.
                     if started_tx.send(Ok(runtime.handle().clone())).is_ok() {
-                        runtime.block_on(driver.run(doubt_rx, stop));
+                        runtime.block_on(supervised(driver.run(doubt_rx, stop)));
                     }
                 }
                 Err(error) => drop(started_tx.send(Err(error))),
@@ -90,7 +96,7 @@ impl Ring {
         let (probes, doubt_rx) = mpsc::channel(MAX_PROBES);
         let shared = Arc::new(RingShared::default());
         let driver = Driver::new(config, datagrams, ThisMachine, leases, event_tx, Arc::clone(&shared));
-        Ok((Ring { shared, probes, runtime: None }, events, driver.run(doubt_rx, stop)))
+        Ok((Ring { shared, probes, runtime: None }, events, supervised(driver.run(doubt_rx, stop))))
     }
 
     /// The whole ring as this node sees it.

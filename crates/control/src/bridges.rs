@@ -9,6 +9,7 @@ use quorate_proxy::{Gates, QuorumChecks};
 use quorate_reconfig_agent::agent::{Agent, BootTime, GateControl};
 use quorate_reconfig_agent::map::{Leader, MapAccess, ProposeError};
 use quorate_ring::{LeaseAgent, Ring};
+use quorate_tasks::{Task, begin_run};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -40,12 +41,14 @@ pub fn leader(map: &MapHandle) -> watch::Receiver<Leader> {
     let mut leadership = map.leadership();
     let first = to_leader(&leadership.borrow());
     let (sender, receiver) = watch::channel(first);
-    tokio::spawn(async move {
+    let forward = async move {
         while leadership.changed().await.is_ok() {
+            let _run = begin_run();
             let next = to_leader(&leadership.borrow_and_update());
             sender.send_if_modified(|now| std::mem::replace(now, next) != next);
         }
-    });
+    };
+    Task::new("control.forward_leadership").woken_by("leadership").critical_until_done(forward).spawn();
     receiver
 }
 

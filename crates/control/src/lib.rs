@@ -16,9 +16,11 @@ use quorate_reconfig_agent::coordinator::Coordinator;
 use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::map::MapAccess;
 use quorate_ring::{Ring, RingEvent};
+use quorate_tasks::{Task, begin_run};
 use quorate_transport::PeerNetwork;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
 /// Pause between attempts to reach the map at the start.
@@ -52,8 +54,16 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
     let shared_map: Arc<dyn MapAccess> = Arc::new(MapBridge(map));
     let coordinator =
         Coordinator::start(node, timers, shared_map.clone(), leader.clone(), peers.clone(), stop.clone());
-    tokio::spawn(relay_suspicions(ring_events, coordinator.clone()));
-    tokio::spawn(probe_lost_peers(peers.clone(), ring, stop.clone()));
+    Task::new("control.relay_suspicions")
+        .woken_by("ring event")
+        .until(&stop)
+        .critical_until_done(relay_suspicions(ring_events, coordinator.clone()))
+        .spawn();
+    Task::new("control.probe_lost_peers")
+        .woken_by("lost connection")
+        .until(&stop)
+        .critical_until_done(probe_lost_peers(peers.clone(), ring))
+        .spawn();
 
     let agent = Agent::start(node, host, shared_map, leader, peers, bridge, stop);
     gates.set_evidence(Arc::new(EvidenceBridge(agent.clone())));
@@ -99,6 +109,7 @@ async fn register(map: &MapHandle, record: NodeRecord, stop: &CancellationToken)
 
 async fn relay_suspicions(mut events: tokio::sync::mpsc::Receiver<RingEvent>, coordinator: Coordinator) {
     while let Some(event) = events.recv().await {
+        let _run = begin_run();
         match event {
             RingEvent::Suspect { node, reporter, silent_ms } => {
                 tracing::info!(%node, %reporter, silent_ms, "suspected");
@@ -110,16 +121,15 @@ async fn relay_suspicions(mut events: tokio::sync::mpsc::Receiver<RingEvent>, co
 }
 
 /// A broken connection makes the ring probe that node immediately.
-async fn probe_lost_peers(peers: Arc<dyn PeerNetwork>, ring: Ring, stop: CancellationToken) {
+async fn probe_lost_peers(peers: Arc<dyn PeerNetwork>, ring: Ring) {
     let mut lost = peers.on_lost();
     loop {
-        tokio::select! {
-            node = lost.recv() => match node {
-                Ok(node) => ring.probe(node),
-                Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
-                Err(tokio::sync::broadcast::error::RecvError::Closed) => return,
-            },
-            () = stop.cancelled() => return,
+        let received = lost.recv().await;
+        let _run = begin_run();
+        match received {
+            Ok(node) => ring.probe(node),
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => return,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::types::{MapProposal, ProposalResult, Proposals, Raft};
 use openraft::error::{ClientWriteError, RaftError};
+use quorate_tasks::{begin_run, once};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -57,7 +58,12 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<QueuedProposal>) {
         if queue.recv_many(&mut batch, BATCH_PROPOSALS).await == 0 {
             return;
         }
-        in_flight.spawn(write(raft.clone(), batch));
+        let run = begin_run();
+        let writing = write(raft.clone(), batch);
+        in_flight.spawn(once("map.batch_proposals", async move {
+            writing.await;
+            drop(run);
+        }));
     }
 }
 

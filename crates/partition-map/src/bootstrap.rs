@@ -5,6 +5,7 @@ use crate::wire::IsInitialised;
 use openraft::EmptyNode;
 use openraft::error::{InitializeError, RaftError};
 use quorate_model::NodeId;
+use quorate_tasks::begin_run;
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub(crate) async fn create_group(
     }
     let begun = Instant::now();
     loop {
+        let _run = begin_run();
         match raft.is_initialized().await {
             Ok(false) => {}
             Ok(true) | Err(_) => return,

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
+use quorate_tasks::Task;
 use quorate_transport::{CallError, EncodedRequest, PeerNetwork, Request, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -141,11 +142,16 @@ impl MapHandle {
             stop: stop.clone(),
             ended: ended.clone(),
         }));
-        tokio::spawn(async move {
-            // Also signals after a panic.
+        let supervising = async move {
+            // The guard also signals after a panic.
             let _ended = ended.drop_guard();
-            supervisor.supervise(opened, incarnation, present, ordered, stop).await;
-        });
+            supervisor.supervise(opened, incarnation, present, ordered, stop).await
+        };
+        Task::new("map.supervise")
+            .woken_by("storage failure")
+            .woken_by("recovery")
+            .critical_with_result(supervising)
+            .spawn();
         Ok(handle)
     }
 

@@ -9,6 +9,7 @@ use crate::wire::OrderRejoin;
 use openraft::{ChangeMembers, EmptyNode};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap};
+use quorate_tasks::{begin_run, report_failure};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -82,6 +83,7 @@ impl MembershipManager {
         let mut leads_since = None;
         loop {
             sleep(MEMBERS_PAUSE).await;
+            let _run = begin_run();
             let seen = {
                 let metrics = self.raft.metrics();
                 let seen = metrics.borrow();
@@ -214,6 +216,7 @@ impl MembershipManager {
             Ok(Ok(_)) => tracing::info!(node = %self.node, %learner, "added a node to the partition map"),
             Ok(Err(error)) => {
                 tracing::info!(node = %self.node, %learner, %error, "cannot add a node to the map yet");
+                report_failure(format!("{learner} cannot be added to the map: {error}"));
             }
             Err(_) => tracing::warn!(node = %self.node, %learner, "adding a node to the map takes long"),
         }
@@ -272,7 +275,10 @@ impl MembershipManager {
                 tracing::info!(node = %self.node, "{message}");
                 return true;
             }
-            Ok(Err(error)) => tracing::warn!(node = %self.node, %error, "cannot change the voters yet"),
+            Ok(Err(error)) => {
+                tracing::warn!(node = %self.node, %error, "cannot change the voters yet");
+                report_failure(format!("the map's voters cannot be changed: {error}"));
+            }
             Err(_) => tracing::warn!(node = %self.node, "a change of voters takes long"),
         }
         false

@@ -8,9 +8,10 @@ use openraft::EmptyNode;
 use openraft::error::{
     Infallible, InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable,
 };
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
+use openraft::network::{RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest};
 use quorate_model::NodeId;
+use quorate_tasks::Backoff;
 use quorate_transport::{CallError, PeerNetwork, Request, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 /// Pauses between requests to an unreachable node. They are short because the leader must reach a returning
 /// follower before that starts an election.
-const BACKOFF_MS: [u64; 4] = [20, 40, 80, 100];
+const UNREACHABLE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(100));
 
 pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
@@ -125,8 +126,8 @@ impl RaftNetwork<Types> for RaftLink {
         self.ask(RequestVote(rpc), RPCTypes::Vote, crate::runtime::VOTE_DEADLINE).await
     }
 
-    fn backoff(&self) -> Backoff {
-        let last = BACKOFF_MS[BACKOFF_MS.len() - 1];
-        Backoff::new(BACKOFF_MS.into_iter().chain(std::iter::repeat(last)).map(Duration::from_millis))
+    fn backoff(&self) -> openraft::network::Backoff {
+        let mut backoff = UNREACHABLE_BACKOFF;
+        openraft::network::Backoff::new(std::iter::repeat_with(move || backoff.next_delay()))
     }
 }

@@ -43,7 +43,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        quorate_tasks::spawn_once("map.raft", future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

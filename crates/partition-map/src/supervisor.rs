@@ -1,5 +1,5 @@
 //! Runs Raft and its background tasks on the store. After a failure it reopens the store and restarts Raft
-//! within the daemon, so that the node's PostgreSQL instances keep running.
+//! within the daemon, so that the node's PostgreSQL instances keep running. A panic of Raft ends the daemon.
 
 use crate::MapConfig;
 use crate::StartError;
@@ -20,6 +20,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 use quorate_model::{NodeId, PartitionMap};
+use quorate_tasks::{Task, TaskError, begin_run, once, report_failure, report_success, waiting};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ use tokio_util::sync::CancellationToken;
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long an announcement runs before the store is checked for writability again.
 const ANNOUNCE_ROUND: Duration = Duration::from_secs(2);
+/// The pause between checks that Raft's core still takes requests.
+const CORE_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
 /// Holds the state that outlives restarts of Raft.
 #[derive(Clone)]
@@ -108,16 +111,29 @@ impl RaftSupervisor {
                 contact: contact.clone(),
             };
             let mut tasks = JoinSet::new();
-            tasks.spawn(batching);
-            tasks.spawn(observe(raft.metrics(), contact, leadership, config.clone(), log.clone()));
-            tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat()));
-            tasks.spawn(election::run(campaign));
-            tasks.spawn(bootstrap::create_group(
-                raft.clone(),
-                peers.clone(),
-                config.node,
-                config.voters.clone(),
-            ));
+            // These loops return when Raft stops, and `supervise` decides what follows.
+            let mut spawn = |task: Task, work: BoxFuture<'static, ()>| {
+                tasks.spawn(task.critical_until_done(work).into_future());
+            };
+            spawn(Task::new("map.raft").woken_by("message"), check_core(raft.clone()).boxed());
+            spawn(Task::new("map.batch_proposals").woken_by("proposal"), batching.boxed());
+            spawn(
+                Task::new("map.publish_leadership").woken_by("Raft state"),
+                observe(raft.metrics(), contact, leadership, config.clone(), log.clone()).boxed(),
+            );
+            spawn(
+                Task::new("map.heartbeats").woken_by("leadership").woken_by("timer"),
+                send_heartbeats(raft.clone(), config.heartbeat()).boxed(),
+            );
+            spawn(
+                Task::new("map.elections").woken_by("lost connection").woken_by("timer"),
+                election::run(campaign).boxed(),
+            );
+            spawn(
+                Task::new("map.create_group").woken_by("timer"),
+                bootstrap::create_group(raft.clone(), peers.clone(), config.node, config.voters.clone())
+                    .boxed(),
+            );
             let manager = MembershipManager {
                 raft: raft.clone(),
                 node: config.node,
@@ -130,8 +146,11 @@ impl RaftSupervisor {
                 configured: (config.nodes.len(), config.voters.len()),
                 replace_after: config.replace_after,
             };
-            tasks.spawn(manager.run());
-            tasks.spawn(store_cluster_id(shown.map.subscribe(), log, peers.clone()));
+            spawn(Task::new("map.membership").woken_by("timer"), manager.run().boxed());
+            tasks.spawn(once(
+                "map.store_cluster_id",
+                store_cluster_id(shown.map.subscribe(), log, peers.clone()),
+            ));
             Ok((RaftHandles { metrics: raft.metrics(), raft, reenter }, tasks))
         })
     }
@@ -145,21 +164,22 @@ impl RaftSupervisor {
         present: watch::Sender<Option<RaftHandles>>,
         mut recoveries: mpsc::Receiver<BTreeSet<NodeId>>,
         stop: CancellationToken,
-    ) {
+    ) -> Result<(), TaskError> {
         let mut last_store = store.clone();
         let mut starting = self.check_and_start(store, machine, incarnation).boxed();
         let mut is_recovering = false;
         loop {
             let running = tokio::select! {
-                () = stop.cancelled() => return last_store.log.close().await,
+                () = stop.cancelled() => break,
                 Some(lost) = recoveries.recv(), if !is_recovering => {
                     (starting, is_recovering) = (self.recover(last_store.clone(), lost, incarnation).boxed(), true);
                     continue;
                 }
-                running = &mut starting => running,
+                running = waiting("the map's file and voters", &mut starting) => running,
             };
             // The order was given twice.
             while is_recovering && recoveries.try_recv().is_ok() {}
+            report_success();
             present.send_replace(Some(running.run.clone()));
             if self.fault.send_replace(None).is_some() {
                 tracing::info!(node = %self.config.node, "this node's copy of the map works again");
@@ -176,29 +196,35 @@ impl RaftSupervisor {
                 () = reenter.cancelled() => Some("it lacks entries that it had acknowledged".to_owned()),
                 // Raft notices only at its next write, and without a leader there is none.
                 reason = running.store.log.failed() => Some(reason),
-                // An error means that Raft ended without reporting a reason.
-                ended = metrics.wait_for(|m| m.running_state.is_err()) => Some(match ended {
-                    Ok(seen) => seen.running_state.as_ref().err().map_or_else(String::new, ToString::to_string),
-                    Err(_) => "it has ended".to_owned(),
-                }),
+                reason = core_end(&mut metrics) => match reason {
+                    Some(reason) => Some(reason),
+                    None if stop.is_cancelled() => None,
+                    // Reopening the store also repairs a panic that a failed write caused.
+                    None => Some(running.store.log.failed().now_or_never().ok_or("Raft's core panicked")?),
+                },
             };
+            let run = begin_run();
             let store = running.end(&self).await;
             let next_life = store.log.incarnation().map_or(incarnation, |last| last + 1);
             if reenter.is_cancelled() {
                 // The leader may be unreachable at the next check. If this write fails, reopening stores the mark.
                 let _ = store.log.set_incarnation(OUTDATED_INCARNATION).await;
             }
-            (last_store, is_recovering) = (store.clone(), lost.is_some());
+            last_store = store.clone();
+            is_recovering = lost.is_some();
             starting = match (lost, reason) {
                 (Some(lost), _) => self.recover(store, lost, next_life).boxed(),
                 (None, Some(reason)) => {
                     tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
+                    run.fail(&reason);
                     self.fault.send_replace(Some(reason));
                     self.run_again(store, next_life).boxed()
                 }
-                (None, None) => return store.log.close().await,
+                (None, None) => break,
             };
         }
+        last_store.log.close().await;
+        Ok(())
     }
 
     async fn recover(&self, store: Store, lost: BTreeSet<NodeId>, incarnation: u64) -> Running {
@@ -311,6 +337,7 @@ impl RaftSupervisor {
     }
 
     fn report_fault(&self, fault: &str) {
+        report_failure(fault);
         self.fault.send_if_modified(|known| {
             let is_new = known.as_deref() != Some(fault);
             if is_new {
@@ -334,6 +361,24 @@ impl Running {
             tracing::warn!(%node, %error, "the map did not stop cleanly");
         }
         self.store
+    }
+}
+
+/// Waits until Raft's core has ended. It gives a reason unless it panicked.
+async fn core_end(metrics: &mut watch::Receiver<Metrics>) -> Option<String> {
+    let seen = metrics.wait_for(|seen| seen.running_state.is_err()).await.ok()?;
+    seen.running_state.as_ref().err().map(ToString::to_string)
+}
+
+/// openraft's loop cannot mark its rounds, so a request that passes through it stands for one.
+async fn check_core(raft: Raft) {
+    loop {
+        let run = begin_run();
+        if raft.is_initialized().await.is_err() {
+            return;
+        }
+        drop(run);
+        sleep(CORE_CHECK_PAUSE).await;
     }
 }
 
@@ -365,6 +410,7 @@ async fn observe(
 ) {
     let node = config.node;
     loop {
+        let run = begin_run();
         let (next, stopped) = {
             let (seen, limit) =
                 (metrics.borrow_and_update(), quorum_timeout(config.lease(), log.commit_time()));
@@ -381,6 +427,7 @@ async fn observe(
             }
             changed
         });
+        drop(run);
         if stopped || metrics.changed().await.is_err() {
             return;
         }
@@ -402,6 +449,7 @@ async fn send_heartbeats(raft: Raft, every: Duration) {
             return;
         }
         ticks.tick().await;
+        let _run = begin_run();
         let leads = metrics.borrow().state == ServerState::Leader;
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;

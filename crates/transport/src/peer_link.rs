@@ -7,6 +7,7 @@ use crate::link::{LinkEnd, RpcLink};
 use crate::message::Preface;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
+use quorate_tasks::{Backoff, spawn_once, spawn_once_on};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -15,9 +16,7 @@ use tokio::time::{Instant, timeout};
 
 /// How long one attempt to connect may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause after the first failed attempt; doubled after each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(200);
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(200));
 
 type Attempt = watch::Receiver<Option<Result<Arc<RpcLink>, CallError>>>;
 
@@ -49,14 +48,16 @@ pub(crate) struct PeerLink {
 
 struct Inner {
     address: String,
-    /// Failed attempts since the last success.
-    failures: u32,
+    backoff: Backoff,
     state: State,
 }
 
 impl PeerLink {
     pub(crate) fn new(node: NodeId, address: String) -> Arc<PeerLink> {
-        Arc::new(PeerLink { node, inner: Mutex::new(Inner { address, failures: 0, state: State::Idle }) })
+        Arc::new(PeerLink {
+            node,
+            inner: Mutex::new(Inner { address, backoff: RECONNECT_BACKOFF, state: State::Idle }),
+        })
     }
 
     pub(crate) fn address(&self) -> String {
@@ -67,7 +68,7 @@ impl PeerLink {
     pub(crate) fn set_address(&self, address: String) {
         let mut inner = self.inner.lock();
         if inner.address != address {
-            *inner = Inner { address, failures: 0, state: State::Idle };
+            *inner = Inner { address, backoff: RECONNECT_BACKOFF, state: State::Idle };
         }
     }
 
@@ -79,10 +80,9 @@ impl PeerLink {
         }
     }
 
-    /// Resets the backoff.
     pub(crate) fn reset_backoff(&self) {
         let mut inner = self.inner.lock();
-        inner.failures = 0;
+        inner.backoff.reset();
         if matches!(inner.state, State::Down { .. }) {
             inner.state = State::Idle;
         }
@@ -115,9 +115,10 @@ impl PeerLink {
         let (done, attempt) = watch::channel(None);
         inner.state = State::Connecting(attempt.clone());
         let address = inner.address.clone();
-        let (slot, context) = (self.clone(), context.clone());
+        let slot = self.clone();
+        let context = context.clone();
         let runtime = context.runtime.clone();
-        runtime.spawn(async move {
+        spawn_once_on("transport.connect", &runtime, async move {
             let outcome = connect(slot.node, &address, &context).await;
             slot.record_attempt(&address, &outcome);
             done.send_replace(Some(outcome));
@@ -132,13 +133,11 @@ impl PeerLink {
         }
         match outcome {
             Ok(link) => {
-                inner.failures = 0;
+                inner.backoff.reset();
                 inner.state = State::Up(link.clone());
             }
             Err(error) => {
-                let pause = backoff(inner.failures);
-                inner.failures = inner.failures.saturating_add(1);
-                let retry_at = Instant::now() + pause;
+                let retry_at = Instant::now() + inner.backoff.next_delay();
                 inner.state = State::Down { retry_at, error: error.clone() };
             }
         }
@@ -150,10 +149,6 @@ enum Found {
     Attempt(Attempt),
 }
 
-fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX)
-}
-
 async fn connect(node: NodeId, address: &str, context: &Arc<LinkContext>) -> Result<Arc<RpcLink>, CallError> {
     let preface = Preface::Rpc(context.identity.cluster());
     let dialing = dial(&context.identity, node, address, &preface);
@@ -161,8 +156,9 @@ async fn connect(node: NodeId, address: &str, context: &Arc<LinkContext>) -> Res
         Err(CallError::Unreachable(format!("no connection within {CONNECT_TIMEOUT:?}")))
     })?;
     let (link, driver) = RpcLink::new(stream);
-    let (me, lost) = (context.identity.node(), context.lost.clone());
-    tokio::spawn(async move {
+    let me = context.identity.node();
+    let lost = context.lost.clone();
+    spawn_once("transport.call_connection", async move {
         if let LinkEnd::Broken(error) = driver.await {
             tracing::info!(node = %me, peer = %node, %error, "lost the connection for calls");
             // There may be no subscriber.
@@ -170,16 +166,4 @@ async fn connect(node: NodeId, address: &str, context: &Arc<LinkContext>) -> Res
         }
     });
     Ok(link)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_backoff_grows_to_its_bound() {
-        assert_eq!(backoff(0), BACKOFF_MIN);
-        assert_eq!(backoff(1), BACKOFF_MIN * 2);
-        assert_eq!(backoff(u32::MAX), BACKOFF_MAX);
-    }
 }

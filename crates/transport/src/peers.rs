@@ -16,6 +16,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId, Release};
+use quorate_tasks::{Task, once, spawn_once_on};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -170,7 +171,9 @@ impl Peers {
         let missing = || CallError::Refused(RpcError::new("this node does not take such streams (yet)"));
         let (handler, me) = (self.stream_handler(kind).ok_or_else(missing)?, self.me());
         let (ours, theirs) = PeerStream::pair().map_err(|error| CallError::Unreachable(error.to_string()))?;
-        self.streams().spawn(async move { handler.accept(me, hello, theirs).await });
+        spawn_once_on("transport.local_stream", self.streams(), async move {
+            handler.accept(me, hello, theirs).await
+        });
         Ok(ours)
     }
 
@@ -220,7 +223,11 @@ impl Peers {
 
     /// Serves other nodes until `stop`, then closes all incoming connections.
     pub fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(server::serve(self, listener, stop))
+        Task::new("transport.accept")
+            .woken_by("connection")
+            .until(&stop)
+            .critical(server::serve(self, listener))
+            .into_future()
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -258,7 +265,7 @@ impl Peers {
         async move {
             let handler =
                 handler.ok_or_else(|| RpcError::new("this node does not offer that service (yet)"))?;
-            match AssertUnwindSafe(handler.call(from, body)).catch_unwind().await {
+            match AssertUnwindSafe(once("transport.call", handler.call(from, body))).catch_unwind().await {
                 Ok(result) => result,
                 Err(_) => Err(RpcError::new("the call failed inside the node; see its log")),
             }

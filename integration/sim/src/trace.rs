@@ -1,6 +1,7 @@
 //! The event trace: a hash of all events, to compare two runs of a seed, and the last lines, to debug a
 //! failure.
 
+use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::NodeId;
 use std::collections::VecDeque;
@@ -49,9 +50,11 @@ pub fn begin(loud: bool) {
     }));
 }
 
-/// The recorded panics. Any panic fails the seed.
+/// The recorded panics, and the end of any node's critical task. Each fails the seed.
 pub fn panics() -> Vec<String> {
-    inner().panics.clone()
+    let mut panics = inner().panics.clone();
+    panics.extend(quorate_tasks::critical_end().now_or_never());
+    panics
 }
 
 pub fn at(now_ms: u64) {

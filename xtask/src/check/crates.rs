@@ -51,7 +51,7 @@ const LAYERS: &[(&str, &str)] = &[
         "tasks node clock model transport partition-map ring reconfig-agent archive proxy config admin units",
     ),
     // Runs the daemon's control plane in one process, on a simulated platform.
-    ("sim", "clock model transport ring fleet partition-map reconfig-agent proxy control"),
+    ("sim", "clock tasks model transport ring fleet partition-map reconfig-agent proxy control"),
     // Runs the daemon's coordinator and planner against modelled nodes.
     ("fleet-sim", "model transport ring fleet reconfig-agent"),
     // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.

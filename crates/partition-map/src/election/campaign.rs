@@ -1,6 +1,6 @@
 //! The task that polls the voters and starts elections.
 
-use super::schedule::{Backoff, ElectionTimes, Schedule};
+use super::schedule::{ElectionTimes, RecentTerms, Schedule};
 use crate::contact::{LeaderContact, disk_wait};
 use crate::runtime::VOTE_DEADLINE;
 use crate::store::LogStore;
@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::NodeId;
+use quorate_tasks::{Backoff, begin_run};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,15 +44,18 @@ pub(crate) async fn run(campaign: Campaign) {
     let mut stopping = metrics.clone();
     let mut lost_at: Option<Instant> = None;
     let mut last_attempt = None;
-    let (mut poll_timeout, mut backoff) = (POLL_TIMEOUT, Backoff::default());
+    let poll_timeouts = Backoff::new(POLL_TIMEOUT, campaign.schedule.lease.max(POLL_TIMEOUT));
+    let mut polls_in_a_row: u32 = 0;
+    let mut recent_terms = RecentTerms::default();
     loop {
+        let run = begin_run();
         let now = Instant::now();
         let last_contact = campaign.contact.last_contact();
         // Later contact with the leader cancels a lost connection.
         lost_at = lost_at.filter(|at| *at >= last_contact);
         let times = {
             let seen = metrics.borrow();
-            let factor = backoff.factor(seen.current_term, now);
+            let factor = recent_terms.factor(seen.current_term, now);
             campaign.rank(&seen).map(|(rank, candidates)| ElectionTimes {
                 last_contact,
                 leader_lost: lost_at.is_some(),
@@ -66,15 +70,15 @@ pub(crate) async fn run(campaign: Campaign) {
         let wake = times.map_or(now + IDLE_INTERVAL, |times| campaign.schedule.due(times));
         if let Some(times) = times.filter(|_| wake <= now) {
             // Round trips may be slower than the last poll allowed.
-            poll_timeout = match last_attempt {
-                Some(at) if at > last_contact => {
-                    (poll_timeout * 2).min(campaign.schedule.lease).max(POLL_TIMEOUT)
-                }
-                _ => POLL_TIMEOUT,
+            polls_in_a_row = match last_attempt {
+                Some(at) if at > last_contact => polls_in_a_row.saturating_add(1),
+                _ => 1,
             };
+            let poll_timeout = poll_timeouts.delay_after(polls_in_a_row);
             last_attempt = Some(campaign.attempt(&mut metrics, poll_timeout, times).await);
             continue;
         }
+        drop(run);
         tokio::select! {
             () = sleep_until(wake) => {}
             gone = lost.recv() => match gone {

@@ -1,5 +1,6 @@
 //! When to start an election. Pure.
 
+use quorate_tasks::Backoff;
 use std::collections::VecDeque;
 use tokio::time::{Duration, Instant};
 
@@ -15,23 +16,26 @@ const ELECTION_TIME: Duration = Duration::from_millis(150);
 const BACKOFF_WINDOW: Duration = Duration::from_secs(30);
 const FREE_TERMS: usize = 2;
 const MAX_DOUBLINGS: usize = 4;
+const ELECTION_BACKOFF: Backoff =
+    Backoff::new(ELECTION_TIME, ELECTION_TIME.saturating_mul(1 << MAX_DOUBLINGS));
 
 /// Stretches the waits while terms follow each other quickly, as on machines that answer late.
 #[derive(Debug, Default)]
-pub(crate) struct Backoff {
+pub(crate) struct RecentTerms {
     term: Option<u64>,
     /// When the latest terms began.
     began: VecDeque<Instant>,
 }
 
-impl Backoff {
+impl RecentTerms {
     pub(crate) fn factor(&mut self, term: u64, now: Instant) -> u32 {
         if self.term.replace(term).is_some_and(|known| known != term) {
             self.began.push_front(now);
             self.began.truncate(FREE_TERMS + MAX_DOUBLINGS);
         }
         self.began.retain(|at| now < *at + BACKOFF_WINDOW);
-        1 << self.began.len().saturating_sub(FREE_TERMS)
+        let extra_terms = self.began.len().saturating_sub(FREE_TERMS) as u32;
+        (ELECTION_BACKOFF.delay_after(extra_terms + 1).as_millis() / ELECTION_TIME.as_millis()) as u32
     }
 }
 
@@ -56,7 +60,7 @@ pub(crate) struct ElectionTimes {
     pub(crate) last_attempt: Option<Instant>,
     /// When another candidate last asked for this node's vote.
     pub(crate) asked_to_vote: Option<Instant>,
-    /// See [`Backoff`].
+    /// See [`RecentTerms`].
     pub(crate) factor: u32,
     /// See [`crate::contact::disk_wait`].
     pub(crate) disk_wait: Duration,
@@ -136,11 +140,12 @@ mod tests {
 
     #[test]
     fn quick_terms_double_the_waits_for_a_while() {
-        let (mut backoff, now) = (Backoff::default(), Instant::now());
+        let mut terms = RecentTerms::default();
+        let now = Instant::now();
         assert_eq!(
-            [1, 1, 2, 3, 4, 5, 6, 7, 8].map(|term| backoff.factor(term, now)),
+            [1, 1, 2, 3, 4, 5, 6, 7, 8].map(|term| terms.factor(term, now)),
             [1, 1, 1, 1, 2, 4, 8, 16, 16]
         );
-        assert_eq!(backoff.factor(8, now + BACKOFF_WINDOW), 1);
+        assert_eq!(terms.factor(8, now + BACKOFF_WINDOW), 1);
     }
 }

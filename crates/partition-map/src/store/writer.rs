@@ -2,12 +2,14 @@
 //! failure stops all writes, because the file's contents are then unknown (see [`super::Store::reopen`]).
 
 use super::contents::DiskWrite;
+use super::damage;
 use super::disk::MapFile;
 use super::error::DiskError;
 use super::memory::MemoryDisk;
 use crate::types::{LogId, Types};
 use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
+use quorate_tasks::{Task, TaskFuture, begin_run};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -46,14 +48,14 @@ impl StoreWriter {
         let writing = writer.run(Medium::File(disk), queue);
         // A dedicated thread, so that a slow flush blocks no task.
         let thread = std::thread::Builder::new().name("map-log".to_owned());
-        thread.spawn(move || futures::executor::block_on(writing))?;
+        thread.spawn(move || futures::executor::block_on(writing.into_future()))?;
         Ok(writer)
     }
 
     /// Must be called on a runtime.
     pub(crate) fn start_in_memory(disk: MemoryDisk) -> StoreWriter {
         let (writer, queue) = StoreWriter::new();
-        tokio::spawn(writer.run(Medium::Memory(disk), queue));
+        writer.run(Medium::Memory(disk), queue).spawn();
         writer
     }
 
@@ -63,9 +65,11 @@ impl StoreWriter {
         (StoreWriter { jobs, committed, failure, commit_time }, queue)
     }
 
-    /// Holds no sender, so it ends with the last writer.
-    fn run(&self, disk: Medium, queue: mpsc::Receiver<Job>) -> impl Future<Output = ()> + use<> {
-        run(disk, queue, self.committed.clone(), self.failure.clone(), self.commit_time.clone())
+    /// The task holds no sender, so it ends with the last writer.
+    fn run(&self, disk: Medium, queue: mpsc::Receiver<Job>) -> TaskFuture {
+        let writing =
+            run(disk, queue, self.committed.clone(), self.failure.clone(), self.commit_time.clone());
+        Task::new("map.write_log").woken_by("write").critical_until_done(writing)
     }
 
     /// How long the latest transactions took. A slow one counts half as much after each further one.
@@ -134,8 +138,19 @@ enum Medium {
 impl Medium {
     async fn commit(&self, changes: impl IntoIterator<Item = &DiskWrite>) -> Result<(), DiskError> {
         match self {
-            Medium::File(disk) => disk.commit(changes),
+            // Damage is repaired by rewriting the file, so it must not end this critical task.
+            Medium::File(disk) => damage::catch_panic(|| disk.commit(changes)),
             Medium::Memory(disk) => disk.commit(changes).await,
+        }
+    }
+
+    /// redb also writes when it closes a file, and may meet damage then.
+    fn close(self) {
+        if let Medium::File(file) = self {
+            let _ = damage::catch_panic(|| {
+                drop(file);
+                Ok(())
+            });
         }
     }
 }
@@ -153,6 +168,7 @@ async fn run(
 ) {
     let mut failed: Option<String> = None;
     while let Some(first) = queue.recv().await {
+        let round = begin_run();
         let mut jobs = vec![first];
         while jobs.len() < BATCH_JOBS {
             let Ok(job) = queue.try_recv() else { break };
@@ -177,10 +193,14 @@ async fn run(
                 done => done.notify(failed.clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))),
             }
         }
+        if let Some(reason) = &failed {
+            round.fail(reason);
+        }
         if let Some(reply) = closing {
-            drop(disk);
+            disk.close();
             let _ = reply.send(());
             return;
         }
     }
+    disk.close();
 }

@@ -2,6 +2,7 @@
 
 use super::links::{FilteredPeers, Links};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
+use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Command, CommandError, CommandResult, NodeId, ServerOption};
 use quorate_transport::authority::Authority;
@@ -200,6 +201,7 @@ impl Cluster {
         halted.serving.await.unwrap();
         // Outgoing connections close with the last reference.
         drop(halted.peers);
+        assert_no_critical_end();
     }
 
     pub(super) fn map(&self, node: NodeId) -> &MapHandle {
@@ -223,7 +225,13 @@ impl Cluster {
         let mut map = self.map(node).watch();
         let found = map.wait_for(|m| m.server_named(name).is_some());
         timeout(LONG, found).await.unwrap_or_else(|_| panic!("{node} does not see {name}")).unwrap();
+        assert_no_critical_end();
     }
+}
+
+/// No shutdown, removal, recovery or failed disk of these tests may end the daemon.
+fn assert_no_critical_end() {
+    assert_eq!(quorate_tasks::critical_end().now_or_never(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,6 +14,7 @@ use crate::verify::{ENROLMENT_ALPN, REGION_ALPN};
 use crate::{PeerStream, Peers, RpcError, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
+use quorate_tasks::{begin_run, once};
 use std::io;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::sync::Arc;
@@ -24,7 +25,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
-use tokio_util::sync::CancellationToken;
 
 /// Limit of concurrent incoming connections of nodes and paired regions.
 const MAX_CONNECTIONS: usize = 65_536;
@@ -35,22 +35,23 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure to accept, which is mostly a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Accepts until `stop`.
-pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
+/// Accepts until it is dropped.
+pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener) {
     let of_peers = Places::for_sessions(MAX_CONNECTIONS);
     let places = Places::new(MAX_STRANGERS);
     // Dropping the set closes the remaining connections.
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            () = stop.cancelled() => return,
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
+        let run = begin_run();
         let (tcp, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(node = %peers.me(), %error, "cannot accept a connection");
+                run.fail(error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -58,14 +59,14 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
         let Some(place) = places.take(Some(address.ip()), Instant::now()) else { continue };
         let of_peers = of_peers.clone();
         let peers = peers.clone();
-        connections.spawn(async move {
+        connections.spawn(once("transport.connection", async move {
             match serve_connection(&peers, tcp, place, &of_peers).await {
                 Ok(()) => {}
                 // Callers ask several nodes at once and hang up on the slower ones.
                 Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {}
                 Err(error) => tracing::info!(node = %peers.me(), %error, "refused a connection"),
             }
-        });
+        }));
     }
 }
 
