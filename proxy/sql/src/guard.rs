@@ -4,13 +4,13 @@
 //! The scan takes one pass and is conservative: a request that might commit counts as one that does. The rest
 //! of this crate derives other effects with the help of the catalog.
 
+mod boundaries;
 mod prefilter;
 mod quorum;
-mod tokens;
+pub use boundaries::may_begin_statement;
 pub(crate) use quorum::keeping_quorum;
-pub use tokens::may_begin_statement;
-pub(crate) use tokens::{GuardToken, GuardTokens};
 
+use crate::tokens::all_words;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::sync::LazyLock;
 
@@ -124,7 +124,7 @@ fn conclude(text: &[u8], marks: &mut TextFlags) {
     if may_commit(text, *marks) {
         marks.add(TextFlags::MAY_COMMIT);
     }
-    if marks.may_end_block() && text.len() <= MAX_EXAMINED_BYTES && tokens::leaves_block(text) {
+    if marks.may_end_block() && text.len() <= MAX_EXAMINED_BYTES && boundaries::leaves_block(text) {
         marks.add(TextFlags::LEAVES_BLOCK);
     }
 }
@@ -133,10 +133,11 @@ fn conclude(text: &[u8], marks: &mut TextFlags) {
 fn may_commit(text: &[u8], marks: TextFlags) -> bool {
     marks.has(TextFlags::COMMIT)
         || (marks.has(TextFlags::ROLLBACK) || marks.has(TextFlags::ABORT))
-            && tokens::has_several_statements(text)
-        || marks.has(TextFlags::PREPARE) && tokens::mentions_word(text, b"transaction")
+            && boundaries::has_several_statements(text)
+        || marks.has(TextFlags::PREPARE)
+            && all_words(text).any(|word| word.eq_ignore_ascii_case(b"transaction"))
         || marks.has(TextFlags::END)
-            && (text.len() > MAX_EXAMINED_BYTES || tokens::may_begin_statement(text, b"end"))
+            && (text.len() > MAX_EXAMINED_BYTES || boundaries::may_begin_statement(text, b"end"))
 }
 
 /// Whether a statement is refused because it could set `synchronous_commit`.
@@ -179,9 +180,18 @@ pub fn hides_warnings(parameters: &[(String, String)]) -> bool {
     const NAME: &str = "client_min_messages";
     let names_it = |text: &str| text.replace('-', "_").to_ascii_lowercase().contains(NAME);
     parameters.iter().any(|(name, value)| {
-        name.eq_ignore_ascii_case(NAME) && tokens::hides_warnings(value.as_bytes())
+        name.eq_ignore_ascii_case(NAME) && level_hides_warnings(value.as_bytes())
             || name.eq_ignore_ascii_case("options") && names_it(&value.replace('\\', ""))
     })
+}
+
+/// Whether this `client_min_messages` hides warnings. Unknown values count as hiding.
+fn level_hides_warnings(value: &[u8]) -> bool {
+    let harmless: [&[u8]; 10] = [
+        b"debug", b"debug1", b"debug2", b"debug3", b"debug4", b"debug5", b"log", b"info", b"notice",
+        b"warning",
+    ];
+    !harmless.iter().any(|h| value.eq_ignore_ascii_case(h)) && !value.eq_ignore_ascii_case(b"default")
 }
 
 /// Scans, part by part, a text that is too large to buffer.
@@ -315,5 +325,16 @@ mod tests {
         assert!(StreamedText::default().read(b"prepare\ntransaction 'x'").has(TextFlags::MAY_COMMIT));
         let mut streamed = StreamedText::default();
         assert!(text.iter().any(|b| streamed.read(&[*b]).has(TextFlags::SYNCHRONOUS_COMMIT)));
+    }
+
+    #[test]
+    fn white_space_and_continued_strings_hide_nothing() {
+        for text in ["\x0bend", "-- note\rend", "select E'a'\n'\\''; end"] {
+            let flags = read(text.as_bytes());
+            assert!(flags.has(TextFlags::MAY_COMMIT) && flags.leaves_block(), "{text:?}");
+        }
+        assert!(!read(b"select E'a'\n'\\'; end --'").has(TextFlags::MAY_COMMIT));
+        assert!(refuses(b"set\x0bsynchronous_commit = off"));
+        assert!(refuses(b"set U&\"synchronous_commit\" = off"));
     }
 }

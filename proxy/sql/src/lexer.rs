@@ -13,7 +13,7 @@ const MAX_NAME: usize = 63;
 const JOINED: usize = 256;
 
 /// Receives the tokens.
-pub(super) trait TokenSink {
+pub trait TokenSink {
     fn word(&mut self, word: &[u8]);
     /// An identifier in quotes.
     fn quoted(&mut self, name: &[u8]);
@@ -45,14 +45,14 @@ enum LexerState {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lexer {
+pub struct Lexer {
     place: LexerState,
     /// Backslashes escape in plain literals (`standard_conforming_strings = off`).
     escapes: bool,
     /// A plain literal has a backslash before a quote, so the tokens depend on `standard_conforming_strings`.
     pub ambiguous: bool,
-    /// Only whitespace has followed an `E'…'`, so the next literal continues it.
-    continues: bool,
+    /// Only whitespace has followed a literal with this quoting, so the next literal continues it.
+    continues: Option<Quoting>,
     wanted: bool,
     /// The run of backslashes just before the current position in a literal.
     slashes: Slashes,
@@ -231,10 +231,10 @@ impl Lexer {
                     return at + 2;
                 }
                 Class::Quote => {
-                    let quoting = if self.continues { Quoting::Escapes } else { Quoting::Plain };
+                    let quoting = self.continues.unwrap_or(Quoting::Plain);
                     return self.open(quoting, at + 1, to);
                 }
-                _ => self.continues = false,
+                _ => self.continues = None,
             }
             match class {
                 Class::Word => {

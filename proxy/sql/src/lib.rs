@@ -4,6 +4,8 @@
 //! command leaves the session alone and so does everything reachable from the names in it (functions,
 //! triggers, views, policies, defaults, operators). After any other statement, the proxy queries the backend
 //! for the session's state.
+//!
+//! All of Quorate reads SQL with [`tokens`], and writes names and values with [`quote`].
 
 pub mod access;
 mod catalog;
@@ -11,9 +13,10 @@ mod dependencies;
 mod effects;
 pub mod guard;
 mod harmless;
-mod lexer;
+pub mod lexer;
 pub mod named;
 mod parser;
+pub mod quote;
 mod reads;
 mod revocations;
 pub mod secrets;
@@ -21,6 +24,7 @@ pub mod server;
 mod settings;
 mod statement;
 mod text;
+pub mod tokens;
 mod variables;
 mod words;
 

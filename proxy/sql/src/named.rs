@@ -1,6 +1,6 @@
 //! Finds the names of prepared statements in PREPARE, EXECUTE and DEALLOCATE.
 
-use super::guard::{GuardToken, GuardTokens};
+use super::tokens::{SqlToken, SqlTokenKind, tokenize, trim_start};
 use std::ops::Range;
 
 /// Keywords that are names only when quoted (categories `R` and `T` of `pg_get_keywords()`).
@@ -47,7 +47,7 @@ pub struct StatementSpan {
 /// A cheap test of whether a text may name prepared statements. `several`: it has more than one statement.
 #[inline]
 pub fn may_name(text: &[u8], several: bool) -> bool {
-    let text = text.trim_ascii_start();
+    let text = trim_start(text);
     match text.first().map(u8::to_ascii_lowercase) {
         Some(b'/' | b'-' | b'(') => true,
         // EXECUTE, EXPLAIN EXECUTE, DEALLOCATE, CREATE TABLE AS EXECUTE, PREPARE.
@@ -68,20 +68,15 @@ pub fn may_name(text: &[u8], several: bool) -> bool {
 /// Splits a text into statements.
 pub fn statements(text: &[u8]) -> Vec<StatementSpan> {
     let mut all = Vec::new();
-    let mut tokens = GuardTokens::of(text);
     let mut reader = NameScanner::default();
     let mut start = 0;
-    loop {
-        tokens.skip_space();
-        let at = text.len() - tokens.left();
-        let Some(token) = tokens.next() else { break };
-        let end = text.len() - tokens.left();
-        if token == GuardToken::Semicolon {
-            all.extend(reader.end(start..at));
+    for token in tokenize(text) {
+        if token.is(";") {
+            all.extend(reader.end(start..token.at));
             reader = NameScanner::default();
-            start = end;
+            start = token.end();
         } else {
-            reader.token(&token, text, at..end);
+            reader.token(&token);
         }
     }
     all.extend(reader.end(start..text.len()));
@@ -110,25 +105,22 @@ enum ScanState {
 }
 
 impl NameScanner {
-    fn token(&mut self, token: &GuardToken<'_>, text: &[u8], at: Range<usize>) {
+    fn token(&mut self, token: &SqlToken<'_>) {
         let first = self.tokens == 0;
         self.tokens += 1;
-        let is_quoted = text[at.start] == b'"';
-        let word = match token {
-            GuardToken::Word(word) => *word,
-            GuardToken::Other(byte) => {
-                if let ScanState::Types(depth) = &mut self.place {
-                    match byte {
-                        b'(' => *depth += 1,
-                        b')' => *depth = depth.saturating_sub(1),
-                        _ => {}
-                    }
-                }
-                return;
+        if let ScanState::Types(depth) = &mut self.place {
+            match token.raw {
+                b"(" => *depth += 1,
+                b")" => *depth = depth.saturating_sub(1),
+                _ => {}
             }
-            _ => return,
-        };
-        let is = |wanted: &[u8]| !is_quoted && word.eq_ignore_ascii_case(wanted);
+        }
+        if !token.is_name() {
+            return;
+        }
+        let at = token.at..token.end();
+        let is_quoted = token.kind == SqlTokenKind::QuotedName;
+        let is = |wanted: &[u8]| token.raw.eq_ignore_ascii_case(wanted);
         match self.place {
             ScanState::Before if is(b"execute") => self.place = ScanState::Name(Verb::Execute),
             ScanState::Before if first && is(b"deallocate") => self.place = ScanState::Name(Verb::Deallocate),
@@ -138,7 +130,7 @@ impl NameScanner {
             ScanState::Name(Verb::Deallocate) if is(b"all") => self.place = ScanState::After,
             ScanState::Name(Verb::Prepare) if is(b"transaction") => self.place = ScanState::After,
             ScanState::Name(verb) => {
-                let name = if is_quoted { unquoted(word) } else { word.to_ascii_lowercase() };
+                let name = token.value().unwrap_or_else(|| token.raw.to_vec());
                 if !is_quoted && RESERVED.binary_search_by(|reserved| reserved.as_bytes().cmp(&name)).is_ok()
                 {
                     // A syntax error, which PostgreSQL reports.
@@ -163,18 +155,6 @@ impl NameScanner {
     }
 }
 
-fn unquoted(word: &[u8]) -> Vec<u8> {
-    let mut name = Vec::with_capacity(word.len());
-    let mut bytes = word.iter().peekable();
-    while let Some(byte) = bytes.next() {
-        name.push(*byte);
-        if *byte == b'"' {
-            bytes.next_if_eq(&&b'"');
-        }
-    }
-    name
-}
-
 /// Extracts the PREPARE of `name`, so that it can be repeated without the text's other statements.
 pub fn find_prepare<'a>(text: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let makes = |statement: &&StatementSpan| {
@@ -193,7 +173,7 @@ pub fn with_parameter_types(prepare: &[u8], types: &[u8]) -> Option<Vec<u8>> {
 
 /// Whether a statement is a FETCH, whose columns are those of whichever cursor has that name when it runs.
 pub fn is_fetch(text: &[u8]) -> bool {
-    matches!(GuardTokens::of(text).next(), Some(GuardToken::Word(word)) if word.eq_ignore_ascii_case(b"fetch"))
+    tokenize(text).next().is_some_and(|first| first.is("fetch"))
 }
 
 #[cfg(test)]
@@ -225,6 +205,7 @@ mod tests {
             assert!(named(text).is_empty(), "{text}");
         }
         assert_eq!(named("deallocate \"order\""), one(Verb::Deallocate, "order", "\"order\""));
+        assert_eq!(named(r#"execute U&"\0061""#), one(Verb::Execute, "a", r#"U&"\0061""#));
         assert_eq!(named("select 1; execute a; deallocate b").len(), 2);
     }
 
@@ -253,7 +234,9 @@ mod tests {
         for text in [&b"SELECT 1"[..], b" update t set a = 1", b"commit", b"delete from t"] {
             assert!(!may_name(text, false));
         }
-        for text in [&b"EXECUTE p"[..], b" /* */ execute p", b"Deallocate p", b"explain execute p"] {
+        for text in
+            [&b"EXECUTE p"[..], b" /* */ execute p", b"Deallocate p", b"\x0bexecute p", b"explain execute p"]
+        {
             assert!(may_name(text, false));
         }
         assert!(may_name(b"select 1; execute p", true));

@@ -1,9 +1,9 @@
 //! Tells the statements that can run again, or be dropped, because they change nothing.
 
 use super::Catalog;
-use super::guard::{GuardToken, GuardTokens};
 use super::statement::ParseMode;
 use super::text::analyse_as;
+use super::tokens::{SqlTokenKind, tokenize};
 
 /// Whether the text alone shows no write. What it calls may write all the same.
 pub fn is_plain_read(text: &[u8]) -> bool {
@@ -13,13 +13,17 @@ pub fn is_plain_read(text: &[u8]) -> bool {
         return false;
     }
     let mut is_first = true;
-    GuardTokens::of(text).all(|token| match token {
-        GuardToken::Semicolon => {
+    tokenize(text).all(|token| match token.kind {
+        _ if token.is(";") => {
             is_first = true;
             true
         }
-        GuardToken::Word(word) if std::mem::take(&mut is_first) => is(word, "select with table values show"),
-        GuardToken::Word(word) => !is(word, "insert update delete merge into share"),
+        SqlTokenKind::Word | SqlTokenKind::QuotedName if std::mem::take(&mut is_first) => {
+            is(token.inner, "select with table values show")
+        }
+        SqlTokenKind::Word | SqlTokenKind::QuotedName => {
+            !is(token.inner, "insert update delete merge into share")
+        }
         _ => true,
     })
 }

@@ -3,7 +3,7 @@
 //! Any string may be a secret, so outside plain queries all are hidden, and so are comments. The text may be mistyped or
 //! cut short: where the end of a string is uncertain, all that follows is hidden.
 
-use crate::guard::{GuardToken, GuardTokens};
+use crate::tokens::{SqlTokenKind, tokenize};
 
 pub const HIDDEN: &str = "…";
 pub const HIDDEN_STRING: &str = "'…'";
@@ -58,60 +58,54 @@ pub fn hide_unless_plain(text: &str) -> String {
 fn is_plain_query(text: &str) -> bool {
     const HINTS: [&str; 8] = ["pass", "pwd", "secret", "token", "key", "pg_settings", "://", ";"];
     let lower = text.trim_end().trim_end_matches(';').to_ascii_lowercase();
-    let command = lower.split_whitespace().next().unwrap_or_default();
-    if !is_among("select insert update delete merge with", command)
+    let first = tokenize(lower.as_bytes()).with_comments().next();
+    if !first.is_some_and(|command| command.is("select|insert|update|delete|merge|with"))
         || HINTS.iter().any(|hint| lower.contains(hint))
     {
         return false;
     }
-    let mut tokens = GuardTokens::of(lower.as_bytes());
     let mut follows_name = false;
     let mut call_depth = 0_usize;
-    loop {
-        tokens.skip_space();
-        let start = lower.len() - tokens.left();
-        let Some(token) = tokens.next() else { return true };
-        let raw = &lower[start..lower.len() - tokens.left()];
-        match token {
-            GuardToken::Literal(_) | GuardToken::Escaped if call_depth > 0 => return false,
-            _ if raw == "(" && (follows_name || call_depth > 0) => call_depth += 1,
-            _ if raw == ")" => call_depth = call_depth.saturating_sub(1),
+    for token in tokenize(lower.as_bytes()) {
+        match token.raw {
+            _ if token.is_string() && call_depth > 0 => return false,
+            b"(" if follows_name || call_depth > 0 => call_depth += 1,
+            b")" => call_depth = call_depth.saturating_sub(1),
             _ => {}
         }
-        follows_name = matches!(token, GuardToken::Word(_))
-            && !is_among("and any as exists from in join not on or select values where", raw);
+        follows_name =
+            token.is_name() && !token.is("and|any|as|exists|from|in|join|not|on|or|select|values|where");
     }
+    true
 }
 
 /// Returns false if what follows the text may belong to a secret.
 fn write_sql(text: &str, depth: usize, out: &mut String) -> bool {
-    let mut tokens = GuardTokens::of(text.as_bytes());
+    let mut tokens = tokenize(text.as_bytes());
+    let mut gap_start = 0;
     let mut place = Place::default();
     loop {
-        let gap_start = text.len() - tokens.left();
-        tokens.skip_space();
-        let start = text.len() - tokens.left();
-        let gap = &text[gap_start..start];
+        let next = tokens.next();
+        let gap = &text[gap_start..next.map_or(text.len(), |token| token.at)];
         out.push_str(if gap.trim_ascii().is_empty() { gap } else { " " });
-        let Some(token) = tokens.next() else { return !place.is_sensitive };
-        let (raw, rest) = text[start..].split_at(text.len() - tokens.left() - start);
+        let Some(token) = next else { return !place.is_sensitive };
+        let (raw, rest) = text[token.at..].split_at(token.raw.len());
+        gap_start = token.end();
         let may_be_secret = place.may_be_secret(raw, gap.is_empty());
-        let is_certain = match token {
-            GuardToken::Literal(_) | GuardToken::Escaped => {
-                let quote = quote_of(raw);
-                let is_closed = raw.len() >= 2 * quote.len() && raw.ends_with(quote);
-                match token {
-                    GuardToken::Literal(code) if quote != "'" && place.takes_code() && depth < MAX_DEPTH => {
+        let is_certain = match token.kind {
+            SqlTokenKind::String => {
+                match token.dollar_tag() {
+                    Some(tag) if place.takes_code() && depth < MAX_DEPTH => {
+                        let quote = &raw[..tag.len()];
                         out.push_str(quote);
-                        write_sql(&String::from_utf8_lossy(code), depth + 1, out);
+                        write_sql(&String::from_utf8_lossy(token.inner), depth + 1, out);
                         out.push_str(quote);
                     }
                     _ => out.push_str(HIDDEN_STRING),
                 }
                 // A backslash may escape the quote, and a letter after it suggests a quote that was not doubled.
-                let may_go_on =
-                    raw.starts_with('\'') && raw.contains("\\'") || rest.starts_with(char::is_alphanumeric);
-                is_closed && !may_go_on
+                let may_go_on = token.has_ambiguous_end() || rest.starts_with(char::is_alphanumeric);
+                token.is_closed && !may_go_on
             }
             _ if rest.starts_with("://") => false,
             _ if may_be_secret => {
@@ -119,9 +113,11 @@ fn write_sql(text: &str, depth: usize, out: &mut String) -> bool {
                 true
             }
             // Logs put whole statements in double quotes.
-            GuardToken::Word(inner) if raw.starts_with('"') && raw.contains(['\'', '$', ' ', '=', '@']) => {
+            SqlTokenKind::QuotedName if raw.contains(['\'', '$', ' ', '=', '@']) => {
                 out.push('"');
-                let inner = String::from_utf8_lossy(inner).replace("\"\"", "\"");
+                // Decoding a Unicode escape could begin a new line of the log.
+                let inner =
+                    token.text().filter(|_| raw.starts_with('"')).unwrap_or_else(|| HIDDEN.to_owned());
                 let is_certain = depth < MAX_DEPTH && write_sql(&inner, depth + 1, out);
                 out.push('"');
                 is_certain
@@ -137,12 +133,6 @@ fn write_sql(text: &str, depth: usize, out: &mut String) -> bool {
         }
         place.pass(raw);
     }
-}
-
-/// Returns `'` or `$tag$`.
-fn quote_of(literal: &str) -> &str {
-    let tag_length = literal.strip_prefix('$').and_then(|rest| rest.find('$'));
-    tag_length.map_or("'", |length| &literal[..length + 2])
 }
 
 /// Where a token stands in its statement. A secret may lack its quotes by mistake, and `SET` needs none.
@@ -259,6 +249,8 @@ mod tests {
             "CREATE SUBSCRIPTION s CONNECTION \"host=h password=ZZ\"",
             "CREATE SUBSCRIPTION s CONNECTION postgres://u:ZZ@h",
             "SET app.signing TO ZZ",
+            "SELECT f(E'a' -- ZZ\n'\\' ZZ', N'a\\' ZZ')",
+            "SELECT f\x0b('ZZ')",
             "SELECT 1; SET app.signing TO 'ZZ'",
             "SELECT set_config((name), ('ZZ'), false)",
             "UPDATE users SET password = 'ZZ'",

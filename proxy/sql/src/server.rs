@@ -4,13 +4,12 @@
 //! turn, and not in a failed transaction. The block ends with a notice by which the relay learns that it has run.
 
 mod catalog_queries;
+mod cursor;
 mod order;
-mod pieces;
 mod rewrite;
 mod rights;
 mod signal;
 mod terms;
-mod values;
 
 pub use order::{DatabaseStatement, StatementSyntaxError, is_role_grant, is_true};
 pub use rewrite::{
@@ -20,7 +19,9 @@ pub use rewrite::{
 
 pub use signal::is_query;
 pub use terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
-pub use values::{identifier, literal, setting_value};
+
+// Release 0.9 had these functions here.
+pub use crate::quote::{identifier, literal, setting_value};
 
 // Their names in release 0.8.
 pub use {DatabaseStatement as DatabaseOrder, StatementSyntaxError as OrderSyntaxError};

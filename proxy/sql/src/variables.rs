@@ -1,17 +1,20 @@
 //! Finds the custom settings (`app.tenant`) that a definition mentions, so that they are known before the
 //! catalog is read again.
+//!
+//! This is a search for words, not tokens: the text may be a part of a large message, and begin inside a string.
 
 use super::Effects;
 use super::catalog::Catalog;
 use super::effects::add_name;
 use super::settings::is_name;
+use super::tokens::{all_words, is_word_byte, trim_start};
 use super::words::hash;
 
 /// Stands for a name computed at run time. It is not a valid setting name.
 pub const ANY_VARIABLE: &[u8] = b"?";
 
 fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | b'.') || byte >= 0x80
+    is_word_byte(byte) || byte == b'.'
 }
 
 /// Lowercase names after SET and in `set_config` calls, at any depth of quoting; [`ANY_VARIABLE`] for a
@@ -37,7 +40,7 @@ pub fn mentioned(text: &[u8]) -> Vec<Box<[u8]>> {
         if if calls { !is_literal(name) } else { is_composed(name) } {
             let _ = add_name(&mut names, ANY_VARIABLE);
         }
-        let name = name.trim_ascii_start().iter().skip_while(|byte| is_quote(**byte));
+        let name = trim_start(name).iter().skip_while(|byte| is_quote(**byte));
         let name = name.take_while(|byte| is_word(**byte) || **byte == b'"').filter(|byte| **byte != b'"');
         let name: Box<[u8]> = name.map(u8::to_ascii_lowercase).collect();
         if name.contains(&b'.') && is_name(&name) && !add_name(&mut names, &name) {
@@ -49,7 +52,7 @@ pub fn mentioned(text: &[u8]) -> Vec<Box<[u8]>> {
 
 /// Whether the text uses a function or relation that, according to the catalog, may change any setting.
 pub fn uses_any_variable(text: &[u8], catalog: &Catalog) -> bool {
-    text.split(|byte| !is_word(*byte) || *byte == b'.').filter(|word| !word.is_empty()).any(|word| {
+    all_words(text).any(|word| {
         let uses = catalog.find(word, hash(word));
         uses.is_some_and(|uses| uses.any.with(uses.insert).with(uses.update).has(Effects::ANY_SETTING))
     })
@@ -64,27 +67,27 @@ fn is_literal(argument: &[u8]) -> bool {
     let Some(inner) = argument.strip_prefix(b"'").or_else(|| argument.strip_prefix(b"\\'")) else {
         return false;
     };
-    let inner = inner.trim_ascii_start();
+    let inner = trim_start(inner);
     // Quotes in nested texts are doubled.
     let inner = &inner[inner.iter().take_while(|byte| is_quote(**byte)).count()..];
     let end = inner.iter().position(|byte| is_quote(*byte)).unwrap_or(inner.len());
     let behind = &inner[end..];
-    let behind = behind[behind.iter().take_while(|byte| is_quote(**byte)).count()..].trim_ascii_start();
+    let behind = trim_start(&behind[behind.iter().take_while(|byte| is_quote(**byte)).count()..]);
     behind.first().is_none_or(|byte| *byte == b',')
 }
 
 /// Whether the name after SET is computed: `'SET ' || name`, `format('SET %I = …')`.
 fn is_composed(behind: &[u8]) -> bool {
-    let behind = behind.trim_ascii_start();
+    let behind = trim_start(behind);
     let quotes = behind.iter().take_while(|byte| is_quote(**byte)).count();
-    let rest = behind[quotes..].trim_ascii_start();
+    let rest = trim_start(&behind[quotes..]);
     rest.starts_with(b"%") || quotes > 0 && rest.starts_with(b"||")
 }
 
 /// The text of a call from its first argument on, without an `E` prefix.
 fn argument(call: &[u8]) -> &[u8] {
-    let inner = call.trim_ascii_start();
-    let inner = inner.strip_prefix(b"(").unwrap_or(inner).trim_ascii_start();
+    let inner = trim_start(call);
+    let inner = trim_start(inner.strip_prefix(b"(").unwrap_or(inner));
     match inner {
         [b'e' | b'E', b'\'' | b'\\', ..] => &inner[1..],
         _ => inner,

@@ -1,7 +1,7 @@
 //! Finds statements that explicitly disable the quorum wait. Evidence checks cover the hidden ways, so data
 //! that only resembles such a statement is allowed.
 
-use super::tokens::{GuardToken, GuardTokens};
+use crate::tokens::{SqlTokenKind, SqlTokens, tokenize};
 
 const NAME: &[u8] = b"synchronous_commit";
 
@@ -26,7 +26,9 @@ pub fn turns_off(text: &[u8]) -> bool {
 
 /// The text with `on` in the place of each weak value. `None` if it has none, or one that cannot be replaced.
 pub fn keeping_quorum(text: &[u8]) -> Option<Vec<u8>> {
-    let (mut found, mut out, mut copied) = (Vec::new(), Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut out = Vec::new();
+    let mut copied = 0;
     look_into(text, Within::Statements, 0, &mut found);
     for value in found {
         let at = value?.as_ptr().addr() - text.as_ptr().addr();
@@ -46,32 +48,32 @@ enum Within {
 }
 
 fn look_into<'a>(text: &'a [u8], within: Within, depth: u8, found: &mut Weakenings<'a>) {
-    let (mut tokens, body) = (GuardTokens::of(text), within != Within::Statements);
-    let (mut first, mut before): (&[u8], &[u8]) = (b"", b"");
-    let (mut is_routine, mut updates) = (false, false);
+    let mut tokens = tokenize(text);
+    let body = within != Within::Statements;
+    let mut first: &[u8] = b"";
+    let mut before: &[u8] = b"";
+    let mut is_routine = false;
+    let mut updates = false;
     while let Some(token) = tokens.next() {
-        let word = match token {
-            GuardToken::Semicolon => {
-                (first, before, is_routine, updates) = (b"", b"", false, false);
-                continue;
+        if token.is(";") {
+            first = b"";
+            before = b"";
+            is_routine = false;
+            updates = false;
+        }
+        // Only executed literals count: a function body, and the argument of EXECUTE in it.
+        if token.is_plain_string() && depth < MAX_DEPTH {
+            if body && is_one_of(before, &[b"execute"]) {
+                token.parts().for_each(|part| look_into(part, within, depth + 1, found));
+            } else if !body && is_one_of(first, &[b"do", b"create"]) {
+                let within = if is_routine { Within::Code } else { Within::PerhapsCode };
+                token.parts().for_each(|part| look_into(part, within, depth + 1, found));
             }
-            GuardToken::Word(word) => word,
-            // Only executed literals count: a function body, and the argument of EXECUTE in it.
-            GuardToken::Literal(inner) if depth < MAX_DEPTH => {
-                if body && is_one_of(before, &[b"execute"]) {
-                    look_into(inner, within, depth + 1, found);
-                } else if !body && is_one_of(first, &[b"do", b"create"]) {
-                    look_into(
-                        inner,
-                        if is_routine { Within::Code } else { Within::PerhapsCode },
-                        depth + 1,
-                        found,
-                    );
-                }
-                continue;
-            }
-            _ => continue,
-        };
+        }
+        if !token.is_name() {
+            continue;
+        }
+        let word = token.inner;
         if first.is_empty() {
             first = word;
         }
@@ -79,7 +81,7 @@ fn look_into<'a>(text: &'a [u8], within: Within, depth: u8, found: &mut Weakenin
         // A column may have the setting's name.
         updates |= is_one_of(word, &[b"update"]);
         let may_set = body || std::ptr::eq(first, word) || is_one_of(first, &[b"alter", b"create"]);
-        let rest = GuardTokens::of(tokens.rest());
+        let rest = tokens.clone();
         let value = match () {
             () if may_set && is_one_of(word, &[b"set"]) => {
                 value_of_set(rest).map(|value| value.filter(|_| !updates))
@@ -102,37 +104,23 @@ fn is_one_of(word: &[u8], words: &[&[u8]]) -> bool {
 }
 
 /// What the tokens after SET assign to `synchronous_commit`. The inner `None`: it is no word or plain literal.
-fn value_of_set(mut tokens: GuardTokens<'_>) -> Option<Option<&[u8]>> {
-    let mut next = tokens.next();
-    if matches!(next, Some(GuardToken::Word(word)) if is_one_of(word, &[b"session", b"local"])) {
-        next = tokens.next();
-    }
-    if !matches!(next, Some(GuardToken::Word(name)) if name.eq_ignore_ascii_case(NAME)) {
-        return None;
-    }
-    match tokens.next() {
-        Some(GuardToken::Other(b'=')) => {}
-        Some(GuardToken::Word(to)) if is_one_of(to, &[b"to"]) => {}
-        // FROM CURRENT, or no statement at all.
-        _ => return None,
-    }
-    tokens.skip_space();
-    let rest = tokens.rest();
-    Some(match tokens.next() {
-        Some(GuardToken::Word(value) | GuardToken::Literal(value)) => Some(value),
-        Some(GuardToken::Other(b'0' | b'1')) if !rest.get(1).is_some_and(u8::is_ascii_digit) => {
-            Some(&rest[..1])
-        }
-        _ => None,
-    })
+fn value_of_set(tokens: SqlTokens<'_>) -> Option<Option<&[u8]>> {
+    let mut tokens = tokens.peekable();
+    tokens.next_if(|scope| scope.is("session|local"));
+    tokens.next_if(|name| name.is_name() && name.inner.eq_ignore_ascii_case(NAME))?;
+    // FROM CURRENT assigns no new value.
+    tokens.next_if(|operator| operator.is("=|to"))?;
+    let value = tokens
+        .next_if(|value| value.is_name() || value.is_plain_string() || value.kind == SqlTokenKind::Number);
+    Some(value.map(|value| value.inner))
 }
 
 /// The same for the arguments of `set_config`.
-fn value_of_call(mut tokens: GuardTokens<'_>) -> Option<Option<&[u8]>> {
-    let names = tokens.next() == Some(GuardToken::Other(b'('))
-        && matches!(tokens.next(), Some(GuardToken::Literal(name)) if name.eq_ignore_ascii_case(NAME))
-        && tokens.next() == Some(GuardToken::Other(b','));
-    names.then(|| if let Some(GuardToken::Literal(value)) = tokens.next() { Some(value) } else { None })
+fn value_of_call(mut tokens: SqlTokens<'_>) -> Option<Option<&[u8]>> {
+    tokens.next().filter(|token| token.is("("))?;
+    tokens.next().filter(|name| name.is_string() && name.inner.eq_ignore_ascii_case(NAME))?;
+    tokens.next().filter(|token| token.is(","))?;
+    Some(tokens.next().filter(|value| value.is_plain_string()).map(|value| value.inner))
 }
 
 #[cfg(test)]

@@ -36,8 +36,9 @@ impl Slashes {
 impl Lexer {
     pub(super) fn open(&mut self, quoting: Quoting, at: usize, to: &mut impl TokenSink) -> usize {
         let quoting = if self.escapes && quoting == Quoting::Plain { Quoting::Escapes } else { quoting };
-        (self.place, self.slashes, self.continues) =
-            (LexerState::Literal(quoting), Slashes::default(), false);
+        self.place = LexerState::Literal(quoting);
+        self.slashes = Slashes::default();
+        self.continues = None;
         self.wanted = to.begin_literal(quoting == Quoting::Escapes);
         at
     }
@@ -137,7 +138,7 @@ impl Lexer {
                 at = quote + 2;
                 continue;
             }
-            self.continues = quoting == Quoting::Escapes;
+            self.continues = Some(quoting);
             return self.back(quote + 1);
         }
     }

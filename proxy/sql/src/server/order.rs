@@ -1,7 +1,9 @@
 //! Reads the statements about databases.
 
-use super::pieces::{Piece, PieceCursor, pieces, span};
+use super::cursor::{SqlCursor, span};
 use super::signal;
+use crate::quote::identifier;
+use crate::tokens::{SqlToken, tokenize};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,22 +49,22 @@ pub struct StatementSyntaxError(pub Option<String>);
 impl DatabaseStatement {
     /// Of one statement.
     pub fn parse(text: &str) -> Result<DatabaseStatement, StatementSyntaxError> {
-        let all = Vec::from_iter(pieces(text.as_bytes()));
-        let mut cursor = PieceCursor(&all);
+        let all = Vec::from_iter(tokenize(text.as_bytes()));
+        let mut cursor = SqlCursor(&all);
         let order = read(text.as_bytes(), &mut cursor).filter(|_| cursor.is_at_end());
         order.ok_or_else(|| {
-            StatementSyntaxError(cursor.take().map(|piece| String::from_utf8_lossy(piece.raw).into_owned()))
+            StatementSyntaxError(cursor.take().map(|token| String::from_utf8_lossy(token.raw).into_owned()))
         })
     }
 }
 
 /// The command tag of a statement about databases.
-pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
-    let begins = |words| PieceCursor(statement).accept(words);
-    let names_databases = || statement.windows(2).any(|two| PieceCursor(two).accept("on database"));
+pub fn tag_of(statement: &[SqlToken<'_>]) -> Option<&'static str> {
+    let begins = |words| SqlCursor(statement).accept(words);
+    let names_databases = || statement.windows(2).any(|two| SqlCursor(two).accept("on database"));
     // A table may be called `database`.
-    let is_table = || statement.windows(3).any(|three| PieceCursor(three).accept("on database to|from|,|."));
-    let is_in_database = || statement.get(3..).is_some_and(|rest| PieceCursor(rest).accept("in database"));
+    let is_table = || statement.windows(3).any(|three| SqlCursor(three).accept("on database to|from|,|."));
+    let is_in_database = || statement.get(3..).is_some_and(|rest| SqlCursor(rest).accept("in database"));
     match () {
         () if begins("create database") => Some("CREATE DATABASE"),
         () if begins("drop database") => Some("DROP DATABASE"),
@@ -75,13 +77,13 @@ pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
     }
 }
 
-pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
+pub fn read(text: &[u8], cursor: &mut SqlCursor<'_, '_>) -> Option<DatabaseStatement> {
     let whole = *cursor;
     if whole.0.first()?.is("select|with") {
         return signal::read(cursor).map(|(name, query)| DatabaseStatement::Signal { name, query });
     }
     // A session can write the notice of an order itself, with any text.
-    if tag_of(whole.0).is_none() || whole.0.iter().rev().skip(1).any(|piece| piece.is(";")) {
+    if tag_of(whole.0).is_none() || whole.0.iter().rev().skip(1).any(|token| token.is(";")) {
         return None;
     }
     if cursor.accept("create database") {
@@ -106,7 +108,7 @@ pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseSta
         }
         let is_setting = cursor.0.first().is_some_and(|first| first.is("set|reset"));
         if let Some(at) =
-            cursor.0.iter().position(|piece| piece.is("allow_connections")).filter(|_| !is_setting)
+            cursor.0.iter().position(|token| token.is("allow_connections")).filter(|_| !is_setting)
         {
             let before = span(&whole.0[..whole.0.len() - cursor.0.len() + at]);
             cursor.0 = &cursor.0[at + 1..];
@@ -132,13 +134,13 @@ pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseSta
     let [before, after] =
         [before, span(std::mem::take(&mut cursor.0))].map(|at| String::from_utf8_lossy(&text[at]));
     let statement = |name: String| {
-        let quoted = name.replace('"', "\"\"");
-        (name, format!("{before} \"{quoted}\" {after}"))
+        let quoted = identifier(&name);
+        (name, format!("{before} {quoted} {after}"))
     };
     Some(DatabaseStatement::Within(names.into_iter().map(statement).collect()))
 }
 
-fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
+fn read_create(cursor: &mut SqlCursor<'_, '_>) -> Option<DatabaseStatement> {
     let (name, mut options) = (cursor.name()?, BTreeMap::new());
     cursor.accept("with");
     while !cursor.is_at_end() {
@@ -156,7 +158,7 @@ fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseStatement> {
 
 /// Whether the text is exactly `GRANT role TO role`.
 pub fn is_role_grant(text: &str) -> bool {
-    let all = Vec::from_iter(pieces(text.as_bytes()));
+    let all = Vec::from_iter(tokenize(text.as_bytes()));
     matches!(&all[..], [verb, _, to, _] if verb.is("grant") && to.is("to"))
 }
 

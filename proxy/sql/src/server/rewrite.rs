@@ -1,12 +1,13 @@
 //! Finds the statements that concern the logical server in a text, and replaces those that PostgreSQL cannot carry out.
 
 use super::catalog_queries;
+use super::cursor::{SqlCursor, plain_text, span};
 use super::order::{self, DatabaseStatement};
-use super::pieces::{Piece, PieceCursor, pieces, plain_text, span};
 use super::rights::{self, BlockStep};
 use super::terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
-use super::values::literal;
-use crate::guard::{GuardToken, keeping_quorum};
+use crate::guard::keeping_quorum;
+use crate::quote::{literal, standard_literal};
+use crate::tokens::{SqlToken, all_words, tokenize};
 
 /// Runs a statement about roles for the admin login, on PostgreSQL 15. Dumps and most tools pass its schema over.
 pub const ROLE_FUNCTION: &str = "information_schema.quorate_roles";
@@ -72,29 +73,28 @@ pub fn may_concern_server(text: &[u8], is_single: bool) -> bool {
     let is_usual = text.first().is_some_and(|first| b"siuwb".contains(&(first | 0x20)));
     let has_several = || text.split_last().is_some_and(|(_, rest)| rest.contains(&b';'));
     match is_single || !has_several() {
-        true => !is_usual && begins_statement(pieces(text)),
+        true => !is_usual && begins_statement(tokenize(text)),
         false => has_such_statement(text),
     }
 }
 
-fn begins_statement<'a>(mut pieces: impl Iterator<Item = Piece<'a>>) -> bool {
-    pieces.next().is_some_and(|first| {
+fn begins_statement<'a>(mut tokens: impl Iterator<Item = SqlToken<'a>>) -> bool {
+    tokens.next().is_some_and(|first| {
         let of = "database|role|user|group|extension|event|publication";
         first.is("grant|revoke|comment|do|alter")
-            || first.is("create|drop") && pieces.next().is_some_and(|second| second.is(of))
+            || first.is("create|drop") && tokens.next().is_some_and(|second| second.is(of))
     })
 }
 
 #[cold]
 fn has_such_statement(text: &[u8]) -> bool {
-    let mut starts =
-        pieces(text).filter(|piece| piece.token == GuardToken::Semicolon).map(|piece| piece.at + 1);
-    begins_statement(pieces(text)) || starts.any(|start| begins_statement(pieces(&text[start..])))
+    let mut starts = tokenize(text).filter(|token| token.is(";")).map(|token| token.at + 1);
+    begins_statement(tokenize(text)) || starts.any(|start| begins_statement(tokenize(&text[start..])))
 }
 
 /// Only replaces the values that would turn the quorum wait off.
 pub fn keep_quorum(text: &[u8]) -> ServerRewrite {
-    let text = keeping_quorum(text).filter(|_| !is_ambiguous(text, &Vec::from_iter(pieces(text))));
+    let text = keeping_quorum(text).filter(|_| !is_ambiguous(text, &Vec::from_iter(tokenize(text))));
     let notices = Vec::from_iter(text.is_some().then_some(RewriteNotice::CommitsStaySynchronous));
     ServerRewrite { text, notices, ..ServerRewrite::default() }
 }
@@ -141,17 +141,17 @@ struct Rewriter<'a> {
 }
 
 /// Whether the tokens depend on a setting or on the client's encoding. What looks like a statement might then be data.
-fn is_ambiguous(text: &[u8], all: &[Piece<'_>]) -> bool {
-    let has_escape =
-        |piece: &Piece<'_>| piece.raw.starts_with(b"'") && piece.raw.windows(2).any(|two| two == br"\'");
-    all.iter().any(has_escape) || text.windows(2).any(|two| two[0] >= 0x80 && two[1] == b'\\')
+fn is_ambiguous(text: &[u8], all: &[SqlToken<'_>]) -> bool {
+    all.iter().any(SqlToken::has_ambiguous_end)
+        || text.windows(2).any(|two| two[0] >= 0x80 && two[1] == b'\\')
 }
 
 /// By the words of a block's body, also those in its literals.
 fn may_change_server(body: &[u8]) -> bool {
-    let words = body.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_' && byte.is_ascii());
+    let words = all_words(body).flat_map(|word| word.split(|byte| *byte == b'$'));
     let is = |word: &[u8], all: &str| all.split('|').any(|one| word.eq_ignore_ascii_case(one.as_bytes()));
-    let (mut previous, mut computes) = (&b""[..], false);
+    let mut previous = &b""[..];
+    let mut computes = false;
     words.filter(|word| !word.is_empty()).any(|word| {
         let has_verb = is(std::mem::replace(&mut previous, word), "create|alter|drop|on");
         computes |= is(word, "execute");
@@ -159,9 +159,9 @@ fn may_change_server(body: &[u8]) -> bool {
     })
 }
 
-fn role_tag(statement: &[Piece<'_>]) -> Option<&'static str> {
-    let begins = |words| PieceCursor(statement).accept(words);
-    let is_of_roles = !statement.iter().any(|piece| piece.is("on"));
+fn role_tag(statement: &[SqlToken<'_>]) -> Option<&'static str> {
+    let begins = |words| SqlCursor(statement).accept(words);
+    let is_of_roles = !statement.iter().any(|token| token.is("on"));
     match () {
         () if begins("create|alter|drop user mapping for|if") => None,
         () if begins("create role|user|group") => Some("CREATE ROLE"),
@@ -181,13 +181,13 @@ const UNREAD_CREATION: &[u8] =
 impl Rewriter<'_> {
     /// `is_code`: the text is the body of a `DO` block.
     fn statements(&mut self, text: &[u8], is_code: bool) -> Option<Vec<u8>> {
-        let all = Vec::from_iter(pieces(text));
+        let all = Vec::from_iter(tokenize(text));
         // In code a statement also begins behind these words, unless they are a CASE's within it.
         let (mut is_first, mut is_sql) = (true, false);
-        let ends = |piece: &Piece<'_>| {
+        let ends = |token: &SqlToken<'_>| {
             is_sql =
-                if is_first { piece.is("execute|create|alter|drop|grant|revoke|comment") } else { is_sql };
-            is_first = piece.is(";") || is_code && !is_sql && piece.is("begin|then|else|loop");
+                if is_first { token.is("execute|create|alter|drop|grant|revoke|comment") } else { is_sql };
+            is_first = token.is(";") || is_code && !is_sql && token.is("begin|then|else|loop");
             is_first
         };
         let (mut out, mut copied) = (Vec::new(), 0);
@@ -203,12 +203,12 @@ impl Rewriter<'_> {
         }
         let rewritten = (copied > 0 && !is_ambiguous(text, &all)).then(|| [&out, &text[copied..]].concat());
         // With CREATEDB, PostgreSQL would make a database inside this instance, which nobody could reach.
-        let first = all.iter().position(|piece| !piece.is(";")).map_or(&[][..], |at| &all[at..]);
-        let creates = !is_code && PieceCursor(first).accept("create database");
+        let first = all.iter().position(|token| !token.is(";")).map_or(&[][..], |at| &all[at..]);
+        let creates = !is_code && SqlCursor(first).accept("create database");
         rewritten.or_else(|| creates.then(|| UNREAD_CREATION.to_vec()))
     }
 
-    fn statement(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
+    fn statement(&mut self, text: &[u8], statement: &[SqlToken<'_>]) -> Option<Vec<u8>> {
         if statement.first()?.is("do") {
             return self.block(text, statement);
         }
@@ -250,10 +250,10 @@ impl Rewriter<'_> {
     }
 
     fn announcement(&self, tag: &str, hint: &[u8]) -> Vec<u8> {
-        let (mark, tag) = (self.context.mark, tag.replace('\'', ""));
+        let mark = self.context.mark;
+        let tag = standard_literal(tag);
         [
-            format!("RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}{mark}', DETAIL = '{tag}', HINT = ")
-                .as_bytes(),
+            format!("RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}{mark}', DETAIL = {tag}, HINT = ").as_bytes(),
             hint,
         ]
         .concat()
@@ -270,9 +270,9 @@ impl Rewriter<'_> {
     }
 
     /// Whether the session's own instance can run a statement about databases.
-    fn stays_here(&self, text: &[u8], statement: &[Piece<'_>]) -> bool {
+    fn stays_here(&self, text: &[u8], statement: &[SqlToken<'_>]) -> bool {
         let RewriteContext { database, user, .. } = *self.context;
-        match order::read(text, &mut PieceCursor(statement)) {
+        match order::read(text, &mut SqlCursor(statement)) {
             Some(DatabaseStatement::Within(all)) => all.iter().all(|(name, _)| name == database),
             // A restore says this, also within a transaction, of the database that it has created.
             Some(DatabaseStatement::Owner { name, to }) => {
@@ -282,24 +282,19 @@ impl Rewriter<'_> {
         }
     }
 
-    fn block(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
-        let piece = statement
-            .iter()
-            .find(|piece| matches!(piece.token, GuardToken::Literal(_)) && !piece.is("'plpgsql'"))?;
-        let GuardToken::Literal(body) = piece.token else { return None };
-        self.found.has_block |= may_change_server(body);
+    fn block(&mut self, text: &[u8], statement: &[SqlToken<'_>]) -> Option<Vec<u8>> {
+        let token = statement.iter().find(|token| token.is_string() && !token.is("'plpgsql'"))?;
+        let body = token.inner;
+        self.found.has_block |= may_change_server(&token.value()?);
         // Only a dollar-quoted body is its own text, and only if its quote is closed.
-        let quote = piece.raw.strip_prefix(b"$")?.iter().position(|byte| *byte == b'$')? + 2;
-        if piece.raw.len() != body.len() + 2 * quote {
-            return None;
-        }
-        let (whole, start) = (span(statement), piece.at + quote);
+        let start = token.at + token.dollar_tag().filter(|_| token.is_closed)?.len();
+        let whole = span(statement);
         let code = self.statements(body, true)?;
         Some([&text[whole.start..start], &code, text.get(start + body.len()..whole.end)?].concat())
     }
 
     /// The PL/pgSQL that stands for a statement about roles, extensions or what else takes the daemon's help.
-    fn step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<BlockStep> {
+    fn step(&mut self, text: &[u8], statement: &[SqlToken<'_>]) -> Option<BlockStep> {
         let (own, user) = (&text[span(statement)], self.context.user);
         let Some(helpers) = self.context.helpers.as_ref().filter(|helpers| helpers.is_admin) else {
             return self.role_step(text, statement).map(|(code, tag)| (code, tag.to_owned()));
@@ -325,18 +320,18 @@ impl Rewriter<'_> {
         Some((code, tag.to_owned()))
     }
 
-    fn role_step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<(Vec<u8>, &'static str)> {
-        let mut cursor = PieceCursor(statement);
+    fn role_step(&mut self, text: &[u8], statement: &[SqlToken<'_>]) -> Option<(Vec<u8>, &'static str)> {
+        let mut cursor = SqlCursor(statement);
         if cursor.accept("create|alter extension") {
             return self.extension(cursor, statement[0].is("create"));
         }
         let mut is_grant = false;
         let is_computed = cursor.accept("execute") && {
             cursor.accept("format (");
-            let GuardToken::Literal(begin) = cursor.take()?.token else { return None };
-            let begin = Vec::from_iter(pieces(begin));
+            let begin = cursor.take().filter(SqlToken::is_string)?.value()?;
+            let begin = Vec::from_iter(tokenize(&begin));
             is_grant = begin.first()?.is("grant|revoke");
-            role_tag(&begin).is_some() && !statement.iter().any(|piece| piece.is("using|into"))
+            role_tag(&begin).is_some() && !statement.iter().any(|token| token.is("using|into"))
         };
         // What EXECUTE takes may have a FROM, or literals that only a line end joins.
         let expression = || [b"(SELECT ", &text[span(&statement[1..])], b")"].concat();
@@ -354,7 +349,7 @@ impl Rewriter<'_> {
             ("DO", expression())
         } else {
             let tag = role_tag(statement)?;
-            self.found.mentioned.extend(statement.iter().filter_map(Piece::name));
+            self.found.mentioned.extend(statement.iter().filter_map(SqlToken::name));
             (tag, self.quoted(&plain_text(statement), 'a'))
         };
         let call = [b"PERFORM ", ROLE_FUNCTION.as_bytes(), b"(", &argument, b", current_user)"].concat();
@@ -362,17 +357,17 @@ impl Rewriter<'_> {
     }
 
     /// What every role may change of itself.
-    fn needs_no_right(&self, statement: &[Piece<'_>]) -> bool {
+    fn needs_no_right(&self, statement: &[SqlToken<'_>]) -> bool {
         // PostgreSQL 15 does not let a role with REPLICATION change its own password.
         let may_replicate = self.context.helpers.is_some();
-        let mut cursor = PieceCursor(statement);
+        let mut cursor = SqlCursor(statement);
         cursor.accept("alter role|user")
             && (cursor.accept("all|current_user|current_role|session_user")
                 || cursor.name().is_some_and(|name| name == self.context.user))
             && (cursor.accept("set|reset|in") || !may_replicate && cursor.accept("password"))
     }
 
-    fn extension(&self, mut cursor: PieceCursor<'_, '_>, creates: bool) -> Option<(Vec<u8>, &'static str)> {
+    fn extension(&self, mut cursor: SqlCursor<'_, '_>, creates: bool) -> Option<(Vec<u8>, &'static str)> {
         let may_exist = cursor.accept("if not exists");
         let name = cursor.name()?;
         let (mut schema, mut version, mut cascades) =

@@ -1,8 +1,9 @@
 //! The admin login's statements for which PostgreSQL wants more rights than it has, as PL/pgSQL that calls the daemon's
 //! functions. Those check everything themselves.
 
-use super::pieces::{Piece, PieceCursor, plain_text};
-use super::values::{identifier, literal};
+use super::cursor::{SqlCursor, plain_text};
+use crate::quote::{identifier, literal};
+use crate::tokens::SqlToken;
 
 /// The statement that stands for another, with its command tag.
 pub type BlockStep = (Vec<u8>, String);
@@ -12,14 +13,14 @@ fn call(function: &str, arguments: &str) -> String {
 }
 
 /// A role that is given by its name, other than `user`.
-fn other_role(cursor: &mut PieceCursor<'_, '_>, user: &str) -> Option<String> {
+fn other_role(cursor: &mut SqlCursor<'_, '_>, user: &str) -> Option<String> {
     let is_named = !cursor.0.first()?.is("current_user|current_role|session_user|default");
     cursor.value().filter(|role| is_named && role != user)
 }
 
 /// `own` is the statement's text.
-pub fn step(own: &[u8], statement: &[Piece<'_>], user: &str) -> Option<BlockStep> {
-    let mut cursor = PieceCursor(statement);
+pub fn step(own: &[u8], statement: &[SqlToken<'_>], user: &str) -> Option<BlockStep> {
+    let mut cursor = SqlCursor(statement);
     let around =
         |before: String, after: &str| [before.as_bytes(), own, b"; ", after.as_bytes(), b"NULL"].concat();
     if cursor.accept("create|alter|drop event trigger") || cursor.accept("comment on event trigger") {
@@ -42,11 +43,11 @@ pub fn step(own: &[u8], statement: &[Piece<'_>], user: &str) -> Option<BlockStep
         return Some((around(call("act_for", &role), ""), "ALTER DEFAULT PRIVILEGES".to_owned()));
     }
     if cursor.accept("create schema") {
-        let at = cursor.0.iter().position(|piece| piece.is("authorization"))?;
-        let role = literal(&other_role(&mut PieceCursor(&cursor.0[at + 1..]), user)?);
+        let at = cursor.0.iter().position(|token| token.is("authorization"))?;
+        let role = literal(&other_role(&mut SqlCursor(&cursor.0[at + 1..]), user)?);
         return Some((around(call("act_for", &role), ""), "CREATE SCHEMA".to_owned()));
     }
-    let mut end = PieceCursor(statement.get(statement.len().checked_sub(3)?..)?);
+    let mut end = SqlCursor(statement.get(statement.len().checked_sub(3)?..)?);
     if !cursor.accept("alter") || cursor.accept("database") || !end.accept("owner to") {
         return None;
     }
@@ -60,7 +61,7 @@ pub fn step(own: &[u8], statement: &[Piece<'_>], user: &str) -> Option<BlockStep
     Some((code, alter_tag(cursor)))
 }
 
-fn alter_tag(cursor: PieceCursor<'_, '_>) -> String {
+fn alter_tag(cursor: SqlCursor<'_, '_>) -> String {
     const LONG: [&str; 8] = [
         "foreign data wrapper",
         "foreign table",
@@ -71,14 +72,14 @@ fn alter_tag(cursor: PieceCursor<'_, '_>) -> String {
         "text search dictionary",
         "procedural language",
     ];
-    let kind = LONG.into_iter().find(|words| PieceCursor(cursor.0).accept(words));
+    let kind = LONG.into_iter().find(|words| SqlCursor(cursor.0).accept(words));
     let words = cursor.0.iter().take(kind.map_or(1, |words| words.split(' ').count()));
     words.fold("ALTER".to_owned(), |tag, word| {
         format!("{tag} {}", String::from_utf8_lossy(word.raw).to_uppercase())
     })
 }
 
-fn event_trigger(verb: &str, mut cursor: PieceCursor<'_, '_>) -> Option<String> {
+fn event_trigger(verb: &str, mut cursor: SqlCursor<'_, '_>) -> Option<String> {
     let may_lack = cursor.accept("if exists");
     let name = literal(&cursor.name()?);
     let act =
@@ -117,7 +118,7 @@ fn event_trigger(verb: &str, mut cursor: PieceCursor<'_, '_>) -> Option<String> 
     })
 }
 
-fn publication(statement: &[Piece<'_>], mut cursor: PieceCursor<'_, '_>, user: &str) -> Option<BlockStep> {
+fn publication(statement: &[SqlToken<'_>], mut cursor: SqlCursor<'_, '_>, user: &str) -> Option<BlockStep> {
     let (creates, name) = (statement[0].is("create"), cursor.name()?);
     let act = |action: &str, argument: &str| {
         call("publication", &format!("'{action}', {}, {}", literal(&name), literal(argument)))
@@ -147,8 +148,8 @@ fn publication(statement: &[Piece<'_>], mut cursor: PieceCursor<'_, '_>, user: &
 }
 
 /// Around `code`, which sets or resets a default: the right to do so for a custom setting.
-pub fn with_setting(code: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
-    let mut cursor = PieceCursor(statement);
+pub fn with_setting(code: &[u8], statement: &[SqlToken<'_>]) -> Option<Vec<u8>> {
+    let mut cursor = SqlCursor(statement);
     cursor.accept("alter database|role|user").then(|| cursor.take())??;
     if cursor.accept("in database") {
         cursor.take()?;
@@ -163,21 +164,21 @@ pub fn with_setting(code: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
 
 /// A statement about roles, in the part that PostgreSQL takes from the admin login, and the rest.
 pub struct RoleStatement<'a> {
-    pub kept: Vec<Piece<'a>>,
+    pub kept: Vec<SqlToken<'a>>,
     /// Runs afterwards. Each of its statements has its semicolon.
     pub rest: String,
 }
 
 /// `None` if all is kept. `has_grantors`: PostgreSQL 16 or later.
 pub fn split_role_statement<'a>(
-    statement: &[Piece<'a>],
+    statement: &[SqlToken<'a>],
     user: &str,
     has_grantors: bool,
 ) -> Option<RoleStatement<'a>> {
-    let mut cursor = PieceCursor(statement);
+    let mut cursor = SqlCursor(statement);
     if cursor.accept("grant") {
         // A dump names the grantors of its source.
-        let at = statement.windows(2).position(|two| PieceCursor(two).accept("granted by"))?;
+        let at = statement.windows(2).position(|two| SqlCursor(two).accept("granted by"))?;
         return has_grantors.then(|| RoleStatement { kept: statement[..at].to_vec(), rest: String::new() });
     }
     cursor.accept("create|alter role|user|group").then_some(())?;
@@ -186,7 +187,7 @@ pub fn split_role_statement<'a>(
     } else {
         cursor.name()?
     };
-    if cursor.0.first()?.is("set|reset|rename|add|drop") || PieceCursor(cursor.0).accept("in database") {
+    if cursor.0.first()?.is("set|reset|rename|add|drop") || SqlCursor(cursor.0).accept("in database") {
         return None;
     }
     // A word after ROLE or ADMIN names a member, unless ROLE or ADMIN is the role's own name.
@@ -223,6 +224,6 @@ pub fn split_role_statement<'a>(
     (kept.len() < statement.len()).then_some(RoleStatement { kept, rest })
 }
 
-fn plain_string(pieces: &[Piece<'_>]) -> Option<String> {
-    String::from_utf8(plain_text(pieces)).ok()
+fn plain_string(tokens: &[SqlToken<'_>]) -> Option<String> {
+    String::from_utf8(plain_text(tokens)).ok()
 }

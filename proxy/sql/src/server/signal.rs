@@ -3,8 +3,9 @@
 //! The new query consists of this file's keywords and of constants, so it reads only `pg_stat_activity` and
 //! `pg_database`, and calls no function of the tenant's. A query with anything else is refused.
 
-use super::pieces::{Piece, PieceCursor, pieces};
-use crate::guard::GuardToken;
+use super::cursor::SqlCursor;
+use crate::quote::standard_literal;
+use crate::tokens::{SqlTokenKind, tokenize};
 
 pub const SIGNALS: &str = "pg_cancel_backend|pg_terminate_backend";
 
@@ -41,14 +42,14 @@ const MAX_DEPTH: usize = 32;
 
 /// Whether the statement is a query, as opposed to a statement about databases.
 pub fn is_query(text: &str) -> bool {
-    pieces(text.as_bytes()).next().is_some_and(|first| first.is("select|with"))
+    tokenize(text.as_bytes()).next().is_some_and(|first| first.is("select|with"))
 }
 
 /// Returns the database's name and the new query, which this function can read again.
-pub fn read(cursor: &mut PieceCursor<'_, '_>) -> Option<(String, String)> {
+pub fn read(cursor: &mut SqlCursor<'_, '_>) -> Option<(String, String)> {
     // The rewriting has put this condition before the name.
     let mut search = *cursor;
-    while !search.accept("usesysid < > 1 0") {
+    while !search.accept("usesysid < > 10") {
         search.take()?;
     }
     while !search.accept("datname =") {
@@ -88,7 +89,7 @@ struct SignalQuery {
 
 impl SignalQuery {
     /// Only the level that reads `pg_stat_activity` may choose rows.
-    fn select(&mut self, cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<()> {
+    fn select(&mut self, cursor: &mut SqlCursor<'_, '_>, depth: usize) -> Option<()> {
         expect(cursor, "select").filter(|()| depth < MAX_DEPTH)?;
         let mut is_aggregate = false;
         list(cursor, |cursor| {
@@ -111,13 +112,13 @@ impl SignalQuery {
         expect(cursor, "where")?;
         let mut selection = format!("({})", expression(cursor, 0)?);
         if cursor.accept("order by") {
-            let key = |cursor: &mut PieceCursor<'_, '_>| {
+            let key = |cursor: &mut SqlCursor<'_, '_>| {
                 Some(format!("{} {}", column(cursor)?, keyword(cursor, "asc|desc").unwrap_or("asc")))
             };
             selection += &format!(" ORDER BY {}", list(cursor, key)?);
         }
         if !is_aggregate && cursor.accept("limit") {
-            selection += &format!(" LIMIT {}", number(cursor)?);
+            selection += &format!(" LIMIT {}", cursor.digits()?);
         }
         cursor.accept("offset 0");
         self.selection = Some(selection);
@@ -125,7 +126,7 @@ impl SignalQuery {
     }
 
     /// Keeps the signal, and drops any other column. Returns whether the column is an aggregate.
-    fn output_column(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<bool> {
+    fn output_column(&mut self, cursor: &mut SqlCursor<'_, '_>) -> Option<bool> {
         let mut is_aggregate = false;
         let mut wrappers = 0;
         loop {
@@ -156,29 +157,29 @@ impl SignalQuery {
     }
 
     /// An outer level's only possible condition is the signal itself.
-    fn end_outer_level(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<()> {
+    fn end_outer_level(&mut self, cursor: &mut SqlCursor<'_, '_>) -> Option<()> {
         alias(cursor);
         if cursor.accept("where") { self.signal_call(cursor) } else { Some(()) }
     }
 
-    fn signal_call(&mut self, cursor: &mut PieceCursor<'_, '_>) -> Option<()> {
+    fn signal_call(&mut self, cursor: &mut SqlCursor<'_, '_>) -> Option<()> {
         cursor.accept("pg_catalog .");
         let function = keyword(cursor, SIGNALS)?;
         expect(cursor, "(").filter(|()| self.signal.is_none())?;
         column(cursor).filter(|name| *name == "pid")?;
         casts(cursor)?;
-        let timeout = if cursor.accept(",") { format!(", {}", number(cursor)?) } else { String::new() };
+        let timeout = if cursor.accept(",") { format!(", {}", cursor.digits()?) } else { String::new() };
         self.signal = Some(format!("pg_catalog.{function}(pid{timeout})"));
         expect(cursor, ")")
     }
 }
 
-fn is_at_signal(mut cursor: PieceCursor<'_, '_>) -> bool {
+fn is_at_signal(mut cursor: SqlCursor<'_, '_>) -> bool {
     cursor.accept("pg_catalog .");
     cursor.accept(SIGNALS)
 }
 
-fn casts(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
+fn casts(cursor: &mut SqlCursor<'_, '_>) -> Option<String> {
     let mut text = String::new();
     while cursor.accept(": :") {
         text += &format!("::{}", keyword(cursor, TYPES)?);
@@ -187,7 +188,7 @@ fn casts(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
 }
 
 /// The operators stay in their order, so PostgreSQL gives them the precedence that they had.
-fn expression(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> {
+fn expression(cursor: &mut SqlCursor<'_, '_>, depth: usize) -> Option<String> {
     let mut text = String::new();
     loop {
         while let Some(prefix) = keyword(cursor, "not|-") {
@@ -205,11 +206,11 @@ fn expression(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> 
     }
 }
 
-fn operand(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> {
+fn operand(cursor: &mut SqlCursor<'_, '_>, depth: usize) -> Option<String> {
     if depth > MAX_DEPTH {
         return None;
     }
-    let items_until = |cursor: &mut PieceCursor<'_, '_>, end: &str| {
+    let items_until = |cursor: &mut SqlCursor<'_, '_>, end: &str| {
         if cursor.accept(end) {
             return Some(String::new());
         }
@@ -242,16 +243,18 @@ fn operand(cursor: &mut PieceCursor<'_, '_>, depth: usize) -> Option<String> {
         let unit = keyword(cursor, "second|minute|hour|day").unwrap_or_default();
         return Some(format!("{type_name} {value} {unit}"));
     }
-    match cursor.0.first()?.token {
-        GuardToken::Literal(_) => string(cursor),
-        GuardToken::Word(_) => keyword(cursor, VALUES).or_else(|| column(cursor)).map(str::to_owned),
-        _ => number(cursor),
+    match cursor.0.first()?.kind {
+        SqlTokenKind::String => string(cursor),
+        SqlTokenKind::Word | SqlTokenKind::QuotedName => {
+            keyword(cursor, VALUES).or_else(|| column(cursor)).map(str::to_owned)
+        }
+        _ => cursor.digits(),
     }
 }
 
 fn list(
-    cursor: &mut PieceCursor<'_, '_>,
-    mut item: impl FnMut(&mut PieceCursor<'_, '_>) -> Option<String>,
+    cursor: &mut SqlCursor<'_, '_>,
+    mut item: impl FnMut(&mut SqlCursor<'_, '_>) -> Option<String>,
 ) -> Option<String> {
     let mut items = vec![item(cursor)?];
     while cursor.accept(",") {
@@ -261,7 +264,7 @@ fn list(
 }
 
 /// Drops the column's qualifiers, since there is only one table.
-fn column(cursor: &mut PieceCursor<'_, '_>) -> Option<&'static str> {
+fn column(cursor: &mut SqlCursor<'_, '_>) -> Option<&'static str> {
     while cursor.0.get(1).is_some_and(|next| next.is(".")) {
         cursor.name()?;
         cursor.take();
@@ -269,39 +272,34 @@ fn column(cursor: &mut PieceCursor<'_, '_>) -> Option<&'static str> {
     identifier(cursor, COLUMNS)
 }
 
-fn alias(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
+fn alias(cursor: &mut SqlCursor<'_, '_>) -> Option<String> {
     let follows = cursor.accept("as") || !cursor.0.first()?.is("from|where");
     if follows { cursor.name() } else { None }
 }
 
-fn expect(cursor: &mut PieceCursor<'_, '_>, words: &str) -> Option<()> {
+fn expect(cursor: &mut SqlCursor<'_, '_>, words: &str) -> Option<()> {
     cursor.accept(words).then_some(())
 }
 
-fn keyword(cursor: &mut PieceCursor<'_, '_>, choices: &'static str) -> Option<&'static str> {
+fn keyword(cursor: &mut SqlCursor<'_, '_>, choices: &'static str) -> Option<&'static str> {
     choices.split('|').find(|word| cursor.accept(word))
 }
 
 /// Unlike a keyword, it may be quoted.
-fn identifier(cursor: &mut PieceCursor<'_, '_>, choices: &'static str) -> Option<&'static str> {
+fn identifier(cursor: &mut SqlCursor<'_, '_>, choices: &'static str) -> Option<&'static str> {
     let name = cursor.0.first()?.name()?;
     let found = choices.split('|').find(|word| *word == name)?;
     cursor.take().map(|_| found)
 }
 
-fn number(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
-    let digits = String::from_iter(std::iter::from_fn(|| keyword(cursor, "0|1|2|3|4|5|6|7|8|9")));
-    (!digits.is_empty()).then_some(digits)
-}
-
-fn string(cursor: &mut PieceCursor<'_, '_>) -> Option<String> {
-    let Piece { token: GuardToken::Literal(_), .. } = cursor.0.first()? else { return None };
+fn string(cursor: &mut SqlCursor<'_, '_>) -> Option<String> {
+    cursor.0.first().filter(|token| token.is_plain_string())?;
     quoted(&cursor.value()?)
 }
 
 /// Refuses a value whose end would depend on `standard_conforming_strings`.
 fn quoted(value: &str) -> Option<String> {
-    let literal = format!("'{}'", value.replace('\'', "''"));
+    let literal = standard_literal(value);
     (!literal.contains(r"\'") && !literal.contains('\0')).then_some(literal)
 }
 
@@ -313,8 +311,8 @@ mod tests {
     /// `@` stands for the table and the condition on the database.
     fn forwarded(text: &str) -> Option<String> {
         let text = text.replace('@', "FROM pg_stat_activity a WHERE a.usesysid <> 10 AND a.datname = 'x'");
-        let all = Vec::from_iter(pieces(text.as_bytes()));
-        let mut cursor = PieceCursor(&all);
+        let all = Vec::from_iter(tokenize(text.as_bytes()));
+        let mut cursor = SqlCursor(&all);
         let (_, query) = read(&mut cursor)?;
         cursor.is_at_end().then_some(query)
     }
@@ -387,7 +385,7 @@ mod tests {
             words in prop::collection::vec(prop::sample::select(&WORDS[..]), 1..6),
         ) {
             if let Some(query) = forwarded(&format!("select pg_cancel_backend(pid) @ and {}", words.join(" "))) {
-                prop_assert!(!pieces(query.as_bytes()).any(|piece| piece.is("mine|;")), "{}", query);
+                prop_assert!(!tokenize(query.as_bytes()).any(|token| token.is("mine|;")), "{}", query);
                 prop_assert!(forwarded(&query).is_some(), "{}", query);
             }
         }

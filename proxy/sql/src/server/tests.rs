@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
-use super::pieces::pieces;
 use super::*;
+use crate::tokens::tokenize;
 use proptest::prelude::*;
 
 fn rewritten(text: &str, lends_roles: bool) -> Option<String> {
@@ -40,6 +40,9 @@ fn what_the_instance_can_do_stays_as_it_is() {
         "do $$ begin end $$; execute format('create role x')",
         // Without standard_conforming_strings, this is one literal.
         r"select 'a\'; drop database x; --'",
+        r"select N'a\'; drop database x; --'",
+        // The second line continues a string with escapes.
+        "select E'a'\n'\\'; drop database x; --'",
         // In SJIS, this backslash is part of a letter.
         "select E'\u{95}\\', '; drop database x; --'",
     ] {
@@ -53,6 +56,8 @@ fn each_statement_is_replaced_where_it_stands() {
     for (text, holds) in [
         ("/* x */ CREATE DATABASE x;", "DETAIL = 'CREATE DATABASE'"),
         ("grant all on database app, other to x", "DETAIL = 'GRANT'"),
+        ("\x0bcreate\x0bdatabase x", "DETAIL = 'CREATE DATABASE'"),
+        (r"create user x password $$a\$$", r"password E'a\\' "),
         ("alter database app owner to x", "COMMIT;"),
         (
             "select 1; create user x /* c */ password $$a'b$$; select 2",
@@ -162,7 +167,7 @@ proptest! {
         let text = words.join(" ");
         let _ = DatabaseStatement::parse(&text);
         if let Some(other) = rewritten(&text, true) {
-            let count = |text: &str| pieces(text.as_bytes()).filter(|piece| piece.is(";")).count();
+            let count = |text: &str| tokenize(text.as_bytes()).filter(|token| token.is(";")).count();
             prop_assert!(may_concern_server(text.as_bytes(), false));
             prop_assert_eq!(count(&text), count(&other), "{}", other);
             prop_assert_eq!(rewritten(&other, true), None);
