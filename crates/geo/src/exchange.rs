@@ -7,7 +7,7 @@ use crate::context::GeoNode;
 use crate::link::{CallFailure, QUICK};
 use crate::pairing::NO_MAJORITY;
 use crate::remote_archive::RemoteDatabase;
-use crate::wire::{RegionRequest, RegionResponse, printable};
+use crate::wire::{CheckServer, GetRegionNews, RegionRefusal, printable};
 use quorate_clock::unix_ms;
 use quorate_fleet::Layout;
 use quorate_model::regions::news::{GeoCommand, HeardNews, RegionNews, ServerNews};
@@ -118,22 +118,22 @@ pub async fn answer(
     region: &str,
     seen: u64,
     known: &BTreeMap<String, u64>,
-) -> RegionResponse {
+) -> Result<(u64, Option<RegionNews>), RegionRefusal> {
     let (until, mut watch) = (Instant::now() + NEWS_WAIT, node.link.map.watch());
     if !node.link.catches_up().await {
-        return RegionResponse::Unavailable(NO_MAJORITY.to_owned());
+        return Err(RegionRefusal::Unavailable(NO_MAJORITY.to_owned()));
     }
     loop {
         let (began, map) = (Instant::now(), watch.borrow_and_update().clone());
         let (digest, news) = news_of(&map, region, known);
         if digest != seen {
-            return RegionResponse::News { digest, news: Some(news) };
+            return Ok((digest, Some(news)));
         }
         // It takes as long as the map is large.
         sleep(10 * began.elapsed()).await;
         if !matches!(timeout_at(until, watch.changed()).await, Ok(Ok(()))) || Instant::now() >= until {
             let is_wanted = news.servers.iter().any(|server| server.manifest.is_some());
-            return RegionResponse::News { digest, news: is_wanted.then_some(news) };
+            return Ok((digest, is_wanted.then_some(news)));
         }
     }
 }
@@ -182,12 +182,9 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Liste
         .geo_servers()
         .filter(|(_, geo)| geo.region == region && geo.follows() && geo.trouble.is_none());
     let request =
-        RegionRequest::News { seen, known: complete.map(|(_, geo)| (geo.key.clone(), geo.digest)).collect() };
+        GetRegionNews { seen, known: complete.map(|(_, geo)| (geo.key.clone(), geo.digest)).collect() };
     let (digest, news) =
-        match node.link.call(region, &request, NEWS_WAIT + QUICK).await.map_err(ListenFailure::Region)? {
-            (RegionResponse::News { digest, news }, _) => (digest, news),
-            _ => return Err(ListenFailure::Region(CallFailure::unexpected())),
-        };
+        node.link.ask(region, request, NEWS_WAIT + QUICK).await.map_err(ListenFailure::Region)?;
     // This region's own record may have changed, and then the same news mean something else.
     let unless_changed =
         |map: &PartitionMap| if map.regions.servers == before.regions.servers { digest } else { 0 };
@@ -313,16 +310,9 @@ pub async fn ask_problems(
     (news, sizes): (ServerNews, BTreeMap<String, u64>),
     ends: Option<BTreeMap<String, Lsn>>,
 ) -> Result<Vec<String>, CallFailure> {
-    match node
-        .link
-        .call(region, &RegionRequest::Check { news: Box::new(news), sizes, ends }, CATCH_UP_LIMIT + QUICK)
-        .await?
-    {
-        (RegionResponse::Problems(all), _) => {
-            Ok(all.iter().map(|problem| format!("in {region}, {}", printable(problem))).collect())
-        }
-        _ => Err(CallFailure::unexpected()),
-    }
+    let request = CheckServer { news: Box::new(news), sizes, ends };
+    let all = node.link.ask(region, request, CATCH_UP_LIMIT + QUICK).await?;
+    Ok(all.iter().map(|problem| format!("in {region}, {}", printable(problem))).collect())
 }
 
 pub fn news_of_server(map: &PartitionMap, server: ServerId) -> Option<(String, ServerNews)> {

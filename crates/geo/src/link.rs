@@ -10,9 +10,9 @@ use quorate_model::regions::{RegionPeer, RegionSecret};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
-use quorate_transport::PeerStream;
 use quorate_transport::enrolment::EnrolmentError;
 use quorate_transport::region::RegionKey;
+use quorate_transport::{PeerStream, Request};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -118,13 +118,23 @@ impl RegionLink {
         peer.ok_or_else(|| CallFailure::Unanswered("the region was dropped".to_owned()))
     }
 
-    pub async fn call(
+    pub async fn ask<R: Request<Protocol = RegionRequest>>(
         &self,
         region: &str,
-        request: &RegionRequest,
+        request: R,
         deadline: Duration,
-    ) -> Result<RegionReply, CallFailure> {
-        self.call_with(region, (request, &[]), deadline).await
+    ) -> Result<R::Reply, CallFailure> {
+        self.ask_peer(&self.peer(region)?, request, deadline).await
+    }
+
+    pub async fn ask_peer<R: Request<Protocol = RegionRequest>>(
+        &self,
+        peer: &RegionPeer,
+        request: R,
+        deadline: Duration,
+    ) -> Result<R::Reply, CallFailure> {
+        let (response, _) = self.call_peer(peer, (&request.into_message(), &[]), deadline).await?;
+        R::read_reply(response).map_err(|_| CallFailure::unexpected())
     }
 
     pub async fn call_with(
@@ -136,7 +146,7 @@ impl RegionLink {
         self.call_peer(&self.peer(region)?, request, deadline).await
     }
 
-    pub fn call_peer<'a>(
+    fn call_peer<'a>(
         &'a self,
         peer: &'a RegionPeer,
         request: (&'a RegionRequest, &'a [u8]),

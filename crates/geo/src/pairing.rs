@@ -1,8 +1,8 @@
 //! Pairs two clusters, and keeps each one's addresses current at the other.
 
 use crate::link::{ADVERTISE_FACT, CallFailure, QUICK, RegionLink};
-use crate::wire::RegionResponse::{Refused, Unavailable};
-use crate::wire::{Introduction, RegionRequest, RegionResponse, printable};
+use crate::wire::RegionRefusal::{Refused, Unavailable};
+use crate::wire::{GreetRegion, Introduction, PairRegions, RegionRefusal, printable};
 use quorate_clock::unix_ms;
 use quorate_config::address::{DEFAULT_PEER_PORT, HostPort};
 use quorate_config::token::JoinToken;
@@ -111,8 +111,7 @@ impl RegionLink {
             self.introduction(name).ok_or_else(|| SqlError::unavailable("the cluster has no id yet"))?;
         let addresses = Vec::from_iter(token.addresses.iter().map(ToString::to_string));
         let peer = RegionPeer { key: token.authority, addresses, ..RegionPeer::default() };
-        match self.introduce(&peer, &RegionRequest::Pair { secret: token.secret, from }, PAIR_DEADLINE).await
-        {
+        match self.ask_peer(&peer, PairRegions { secret: token.secret, from }, PAIR_DEADLINE).await {
             Ok(Introduction { cluster, addresses, calls_you, .. }) => {
                 let peer =
                     Extensible(RegionPeer { cluster, key: token.authority, addresses, calls_us: calls_you });
@@ -133,26 +132,15 @@ impl RegionLink {
         }
     }
 
-    async fn introduce(
-        &self,
-        peer: &RegionPeer,
-        request: &RegionRequest,
-        deadline: Duration,
-    ) -> Result<Introduction, CallFailure> {
-        match self.call_peer(peer, (request, &[]), deadline).await? {
-            (RegionResponse::Hello(theirs), _) => Ok(theirs),
-            _ => Err(CallFailure::unexpected()),
-        }
-    }
-
     /// Greets every paired region. So the link outlasts the replacement of all nodes of both sides, one by one.
     pub async fn probe(&self) -> BTreeMap<String, RegionProbe> {
         let map = self.known();
         let greet = |(name, peer): (&String, &RegionPeer)| {
             let (name, peer) = (name.clone(), peer.clone());
             async move {
-                let (request, began) = (RegionRequest::Hello(self.introduction(&name)?), Instant::now());
-                let probe = match self.introduce(&peer, &request, QUICK).await {
+                let request = GreetRegion(self.introduction(&name)?);
+                let began = Instant::now();
+                let probe = match self.ask_peer(&peer, request, QUICK).await {
                     Ok(theirs) => {
                         self.learn_addresses(&peer, theirs.addresses);
                         RegionProbe::Connected { version: printable(&theirs.version), took: began.elapsed() }
@@ -180,15 +168,20 @@ impl RegionLink {
         }
     }
 
-    pub async fn accept(&self, key: Fingerprint, token: Fingerprint, from: Introduction) -> RegionResponse {
+    pub async fn accept(
+        &self,
+        key: Fingerprint,
+        token: Fingerprint,
+        from: Introduction,
+    ) -> Result<Introduction, RegionRefusal> {
         // Only a valid token leads to a proposal.
         let invited = || self.known().regions.invited(&token, &key, unix_ms()).cloned();
         if invited().is_err() && !self.catches_up().await {
-            return Unavailable(NO_MAJORITY.to_owned());
+            return Err(Unavailable(NO_MAJORITY.to_owned()));
         }
         let name = match invited() {
             Ok(name) => name,
-            Err(why) => return Refused(why.to_owned()),
+            Err(why) => return Err(Refused(why.to_owned())),
         };
         let peer =
             RegionPeer { cluster: from.cluster, key, addresses: from.addresses, calls_us: from.calls_you };
@@ -204,13 +197,13 @@ impl RegionLink {
                 tracing::info!(region = name, cluster = %from.cluster, "paired with another region");
                 self.hello(&name)
             }
-            Err(MapError::Refused(why)) => Refused(why.to_string()),
-            Err(error) => Unavailable(error.to_string()),
+            Err(MapError::Refused(why)) => Err(Refused(why.to_string())),
+            Err(error) => Err(Unavailable(error.to_string())),
         }
     }
 
     /// The region that has this key. One that is known is answered without a majority too.
-    pub async fn region_of(&self, key: &Fingerprint) -> Result<String, RegionResponse> {
+    pub async fn region_of(&self, key: &Fingerprint) -> Result<String, RegionRefusal> {
         let name = || self.known().regions.with_key(key).map(|(name, _)| name.clone());
         if name().is_none() && !self.catches_up().await {
             return Err(Unavailable(NO_MAJORITY.to_owned()));
@@ -218,15 +211,14 @@ impl RegionLink {
         name().ok_or_else(|| Refused("it is not paired with this cluster".to_owned()))
     }
 
-    pub fn greet(&self, region: &str, from: Introduction) -> RegionResponse {
+    pub fn greet(&self, region: &str, from: Introduction) -> Result<Introduction, RegionRefusal> {
         if let Some((_, peer)) = self.known().regions.peers().find(|(name, _)| *name == region) {
             self.learn_addresses(peer, from.addresses);
         }
         self.hello(region)
     }
 
-    fn hello(&self, name: &str) -> RegionResponse {
-        self.introduction(name)
-            .map_or_else(|| Unavailable("it is starting".to_owned()), RegionResponse::Hello)
+    fn hello(&self, name: &str) -> Result<Introduction, RegionRefusal> {
+        self.introduction(name).ok_or_else(|| Unavailable("it is starting".to_owned()))
     }
 }

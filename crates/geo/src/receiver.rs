@@ -8,7 +8,7 @@ use crate::link::{CallFailure, QUICK};
 use crate::remote_archive::{OpenArchive, RESERVE_PERCENT, RemoteDatabase};
 use crate::sender::IDLE_ANSWER;
 use crate::state::HistoryNews;
-use crate::wire::{DatabaseCall, HeldWal, RegionResponse, WalAnswer, WalRequest};
+use crate::wire::{GetWal, HeldWal, WalAnswer, WalRequest};
 use bytes::{Bytes, BytesMut};
 use quorate_archive::branch::BranchFacts;
 use quorate_archive::codec;
@@ -208,14 +208,8 @@ impl RegionFeed {
             };
             (request, wal.owner_end > from)
         };
-        match self
-            .remote
-            .call(DatabaseCall::Wal(request), if is_behind { BACKLOG_LIMIT } else { IDLE_ANSWER + QUICK })
-            .await?
-        {
-            (RegionResponse::Wal(answer), bytes) => Ok((answer, bytes)),
-            _ => Err(CallFailure::unexpected()),
-        }
+        let deadline = if is_behind { BACKLOG_LIMIT } else { IDLE_ANSWER + QUICK };
+        self.remote.ask(GetWal(request), deadline).await
     }
 
     async fn round(&self, cursor: &mut WalCursor, standby: (Timeline, &WalSink)) -> Result<(), FeedFailure> {

@@ -3,7 +3,10 @@
 use crate::context::{FollowingReplica, GeoNode};
 use crate::link::{CallFailure, QUICK};
 use crate::sender::counter_of;
-use crate::wire::{ArchiveOffer, DatabaseCall, RegionRequest, RegionResponse};
+use crate::wire::{
+    ArchiveOffer, DatabaseCall, DatabaseResponse, GetArchiveObject, GetArchiveOffer, ListArchiveFolder,
+    RegionRequest,
+};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -21,6 +24,7 @@ use quorate_model::backups::settings::NONE;
 use quorate_model::{CopyProgress, Database, DatabaseId, PartitionMap, ServerId, SettingOwner, settings};
 use quorate_reconfig_agent::instance::{Instance, RegionSeeder};
 use quorate_tasks::{Backoff, spawn_once_on};
+use quorate_transport::Request;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,19 +62,29 @@ impl RemoteDatabase {
         RegionRequest::Database { id: self.id.clone(), call }
     }
 
-    pub async fn call(
+    pub async fn ask<R: Request<Protocol = DatabaseCall>>(
         &self,
-        call: DatabaseCall,
+        request: R,
         deadline: Duration,
-    ) -> Result<(RegionResponse, Bytes), CallFailure> {
-        self.node.link.call(&self.region, &self.request(call), deadline).await
+    ) -> Result<R::Reply, CallFailure> {
+        self.ask_with(request, &[], deadline).await
+    }
+
+    /// Sends `bytes` behind the request.
+    pub async fn ask_with<R: Request<Protocol = DatabaseCall>>(
+        &self,
+        request: R,
+        bytes: &[u8],
+        deadline: Duration,
+    ) -> Result<R::Reply, CallFailure> {
+        let request = self.request(request.into_message());
+        let (head, bytes) = self.node.link.call_with(&self.region, (&request, bytes), deadline).await?;
+        let response = DatabaseResponse::from_parts(head, bytes).ok_or_else(CallFailure::unexpected)?;
+        R::read_reply(response).map_err(|_| CallFailure::unexpected())
     }
 
     pub async fn offer(&self) -> Result<ArchiveOffer, CallFailure> {
-        match self.call(DatabaseCall::Archive, QUICK).await? {
-            (RegionResponse::Archive(offer), _) => Ok(offer),
-            _ => Err(CallFailure::unexpected()),
-        }
+        self.ask(GetArchiveOffer, QUICK).await
     }
 
     /// This region's own operator says which store it may reach, never the owner.
@@ -142,11 +156,15 @@ impl RegionStore {
         }
     }
 
-    async fn by_link(&self, object: &str, call: DatabaseCall) -> ArchiveResult<Bytes> {
-        match self.database.call(call, OBJECT_LIMIT).await {
-            Ok((RegionResponse::Done, bytes)) => Ok(bytes),
+    async fn by_link(
+        &self,
+        object: &str,
+        call: impl Request<Protocol = DatabaseCall, Reply = Option<Bytes>>,
+    ) -> ArchiveResult<Bytes> {
+        match self.database.ask(call, OBJECT_LIMIT).await {
+            Ok(Some(bytes)) => Ok(bytes),
             // After a refusal the owner writes another archive, so waiting would not help.
-            Ok(_) | Err(CallFailure::Refused(_)) => Err(ArchiveError::Missing(object.to_owned())),
+            Ok(None) | Err(CallFailure::Refused(_)) => Err(ArchiveError::Missing(object.to_owned())),
             Err(failure) => Err(ArchiveError::Store { object: object.to_owned(), why: failure.to_string() }),
         }
     }
@@ -162,7 +180,7 @@ impl StoreReader for RegionStore {
             };
             let bytes = match near {
                 Some(bytes) => bytes,
-                None => self.by_link(path, DatabaseCall::Get { path: path.to_owned() }).await?,
+                None => self.by_link(path, GetArchiveObject { path: path.to_owned() }).await?,
             };
             (self.database.node.parts.count)(self.database.server, counter_of(path), bytes.len() as u64);
             Ok(bytes)
@@ -183,7 +201,7 @@ impl StoreReader for RegionStore {
             {
                 return Ok(files);
             }
-            let call = DatabaseCall::List { folder: folder.to_owned(), after: after.map(str::to_owned) };
+            let call = ListArchiveFolder { folder: folder.to_owned(), after: after.map(str::to_owned) };
             let text = codec::decode(folder, &self.by_link(folder, call).await?, None)?;
             let unreadable = |_| ArchiveError::Store {
                 object: folder.to_owned(),

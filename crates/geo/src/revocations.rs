@@ -4,7 +4,7 @@
 
 use crate::context::GeoNode;
 use crate::link::{QUICK, RegionLink};
-use crate::wire::{RegionRequest, RegionResponse};
+use crate::wire::{AwaitLogins, RegionRefusal};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{PartitionMap, Server, ServerId, SqlError};
 use quorate_proxy::route::Target;
@@ -36,8 +36,8 @@ impl RegionLink {
         let map = self.known();
         let geo = map.geo(server).filter(|geo| !geo.follows() && !geo.is_ending)?;
         let (roles, verifier) = logins_of(&map, map.servers.get(&server)?);
-        let request = RegionRequest::AwaitLogins { key: geo.key.clone(), roles, verifier };
-        if let Ok((RegionResponse::Done, _)) = self.call(&geo.region, &request, 2 * QUICK).await {
+        let request = AwaitLogins { key: geo.key.clone(), roles, verifier };
+        if self.ask(&geo.region, request, 2 * QUICK).await.is_ok() {
             return None;
         }
         let warning = SqlError::warning(format!("region \"{}\" has not confirmed the change", geo.region));
@@ -54,15 +54,15 @@ impl RegionLink {
         key: &str,
         roles: u64,
         verifier: Fingerprint,
-    ) -> RegionResponse {
+    ) -> Result<(), RegionRefusal> {
         let has_them = |map: &Arc<PartitionMap>| {
             let here = map.geo_server_keyed(region, key).map(|(server, _)| logins_of(map, server));
             here.is_some_and(|(version, hash)| version >= roles && hash == verifier)
         };
         let mut watch = self.map.watch();
         match timeout(QUICK, watch.wait_for(has_them)).await {
-            Ok(Ok(_)) => RegionResponse::Done,
-            _ => RegionResponse::Later("the change has not arrived".to_owned()),
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(RegionRefusal::Later("the change has not arrived".to_owned())),
         }
     }
 }

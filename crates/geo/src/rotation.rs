@@ -6,7 +6,7 @@
 use crate::context::GeoNode;
 use crate::link::{CallFailure, RegionLink};
 use crate::pairing::{RegionProbe, sql_error};
-use crate::wire::{RegionRequest, RegionResponse, printable};
+use crate::wire::{AnnounceKeys, RegionRefusal, printable};
 use quorate_model::regions::{RegionCommand, RegionKeyStep};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{ClusterId, Command, Feature, Release, SqlError};
@@ -96,10 +96,8 @@ impl RegionLink {
                 );
                 SqlError::unavailable(message).detail(failure.to_string()).hint(REPEAT)
             };
-            let reply = self.call(name, &RegionRequest::Keys { current, next }, STEP_DEADLINE).await;
-            let (RegionResponse::Problems(nodes), _) = reply.map_err(stopped)? else {
-                return Err(stopped(CallFailure::unexpected()));
-            };
+            let nodes =
+                self.ask(name, AnnounceKeys { current, next }, STEP_DEADLINE).await.map_err(stopped)?;
             answers.clusters.push(peer.cluster);
             answers.lagging.extend(nodes.iter().map(|node| format!("{} of {name}", printable(node))));
         }
@@ -107,16 +105,20 @@ impl RegionLink {
     }
 
     /// Answers a region that has proved the key `current`.
-    pub async fn accept_keys(&self, current: Fingerprint, next: Option<Fingerprint>) -> RegionResponse {
+    pub async fn accept_keys(
+        &self,
+        current: Fingerprint,
+        next: Option<Fingerprint>,
+    ) -> Result<Vec<String>, RegionRefusal> {
         if let Err(error) = self.known().require(Some(Feature::AccessControl), "a new region key") {
-            return RegionResponse::Refused(error.message);
+            return Err(RegionRefusal::Refused(error.message));
         }
         let step =
             next.map_or(RegionKeyStep::Confirm(current), |next| RegionKeyStep::Accept { current, next });
         match self.record_step(step).await {
-            Ok(()) => RegionResponse::Problems(self.lagging_nodes().await),
-            Err(MapError::Refused(why)) => RegionResponse::Refused(why.to_string()),
-            Err(error) => RegionResponse::Unavailable(error.to_string()),
+            Ok(()) => Ok(self.lagging_nodes().await),
+            Err(MapError::Refused(why)) => Err(RegionRefusal::Refused(why.to_string())),
+            Err(error) => Err(RegionRefusal::Unavailable(error.to_string())),
         }
     }
 

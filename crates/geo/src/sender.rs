@@ -1,8 +1,8 @@
 //! The owner's part: gives the other region the WAL that a quorum has, and lets it read the archive. It keeps no WAL for it.
 
 use crate::context::{GeoNode, SentDatabase, monotonic_ms};
-use crate::wire::RegionResponse::{Done, Later, Missing, Refused};
-use crate::wire::{ArchiveOffer, HeldWal, RegionResponse, WalAnswer, WalRequest};
+use crate::wire::RegionRefusal::{Later, Refused};
+use crate::wire::{ArchiveOffer, HeldWal, RegionRefusal, WalAnswer, WalRequest};
 use bytes::Bytes;
 use quorate_archive::codec;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
@@ -24,9 +24,7 @@ const MAX_ANSWER_BYTES: u64 = 4 << 20;
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const MOVED: &str = "its primary is changing";
 
-pub type Answered = Result<(RegionResponse, Bytes), RegionResponse>;
-
-fn later(why: impl ToString) -> RegionResponse {
+fn later(why: impl ToString) -> RegionRefusal {
     Later(why.to_string())
 }
 
@@ -86,7 +84,11 @@ async fn sample(
 }
 
 /// The map answers a copy that has every commit. One that lacks some wakes the database.
-async fn while_asleep(node: &GeoNode, database: &Database, request: &WalRequest) -> Answered {
+async fn while_asleep(
+    node: &GeoNode,
+    database: &Database,
+    request: &WalRequest,
+) -> Result<(WalAnswer, Bytes), RegionRefusal> {
     let end = node.map().slept_end(database).ok_or_else(|| later(MOVED))?;
     let present = database.lineage.last().map(|entry| entry.timeline);
     if request.from < end || Some(request.timeline) != present {
@@ -112,10 +114,14 @@ async fn while_asleep(node: &GeoNode, database: &Database, request: &WalRequest)
         now_ms: unix_ms(),
         roles,
     };
-    Ok((RegionResponse::Wal(answer), codec::encode("WAL", &[], None).map_err(later)?.into()))
+    Ok((answer, codec::encode("WAL", &[], None).map_err(later)?.into()))
 }
 
-pub async fn wal(node: &GeoNode, asked: &Database, request: WalRequest) -> Answered {
+pub async fn wal(
+    node: &GeoNode,
+    asked: &Database,
+    request: WalRequest,
+) -> Result<(WalAnswer, Bytes), RegionRefusal> {
     let sent = node.sent.lock().entry(asked.id).or_default().clone();
     sent.copies.lock().note(request.replica, request.holds, monotonic_ms());
     if asked.is_asleep() {
@@ -157,17 +163,14 @@ pub async fn wal(node: &GeoNode, asked: &Database, request: WalRequest) -> Answe
     (node.parts.count)(database.server, UsageCounter::GeoWalBytes, bytes.len() as u64);
     // After the WAL, so that it is not older.
     let roles = node.map().tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
-    Ok((
-        RegionResponse::Wal(WalAnswer { timeline, history, end, is_gone, sample, now_ms: unix_ms(), roles }),
-        bytes.into(),
-    ))
+    Ok((WalAnswer { timeline, history, end, is_gone, sample, now_ms: unix_ms(), roles }, bytes.into()))
 }
 
 fn shared(
     node: &GeoNode,
     map: &PartitionMap,
     database: &Database,
-) -> Result<quorate_backup::SharedArchive, RegionResponse> {
+) -> Result<quorate_backup::SharedArchive, RegionRefusal> {
     let none = match map.archive_policy(database).address {
         Some(_) => "its archive has not begun",
         None => "it has no archive, from which copies are seeded; SET archive there",
@@ -175,7 +178,7 @@ fn shared(
     node.parts.backups.shared_archive(map, database).map_err(later)?.ok_or_else(|| later(none))
 }
 
-pub fn offer(node: &GeoNode, map: &PartitionMap, database: &Database) -> Answered {
+pub fn offer(node: &GeoNode, map: &PartitionMap, database: &Database) -> Result<ArchiveOffer, RegionRefusal> {
     let (archive, keys) =
         (shared(node, map, database)?, node.parts.backups.archive_keys(map, database).map_err(later)?);
     let size_bytes =
@@ -187,7 +190,7 @@ pub fn offer(node: &GeoNode, map: &PartitionMap, database: &Database) -> Answere
         keys: keys.map(|keys| keys.secret_text()),
         size_bytes,
     };
-    Ok((RegionResponse::Archive(offer), Bytes::new()))
+    Ok(offer)
 }
 
 /// Whether `path` is below `folder`. The archive's description, and all else in the store, are not the other region's.
@@ -205,7 +208,7 @@ fn open_below(
     node: &GeoNode,
     id: DatabaseId,
     path: &str,
-) -> Result<quorate_backup::SharedArchive, RegionResponse> {
+) -> Result<quorate_backup::SharedArchive, RegionRefusal> {
     let map = node.map();
     let archive = shared(node, &map, map.databases.get(&id).ok_or_else(|| later(MOVED))?)?;
     is_below(&archive.path, path)
@@ -213,24 +216,29 @@ fn open_below(
         .ok_or_else(|| Refused("that is not in the database's archive".to_owned()))
 }
 
-pub async fn get(node: &GeoNode, database: &Database, path: &str) -> Answered {
+pub async fn get(node: &GeoNode, database: &Database, path: &str) -> Result<Option<Bytes>, RegionRefusal> {
     match open_below(node, database.id, path)?.store.get(path).await {
         Ok(bytes) => {
             (node.parts.count)(database.server, counter_of(path), bytes.len() as u64);
-            Ok((Done, bytes))
+            Ok(Some(bytes))
         }
-        Err(ArchiveError::Missing(_)) => Err(Missing),
+        Err(ArchiveError::Missing(_)) => Ok(None),
         Err(error) => Err(later(error)),
     }
 }
 
-pub async fn list(node: &GeoNode, database: &Database, folder: &str, after: Option<&str>) -> Answered {
+pub async fn list(
+    node: &GeoNode,
+    database: &Database,
+    folder: &str,
+    after: Option<&str>,
+) -> Result<Bytes, RegionRefusal> {
     let (archive, row) = (open_below(node, database.id, folder)?, |file: ListedFile| {
         Some((file.path, file.bytes, file.stored.timestamp_micros()))
     });
     let files = archive.store.list_as(folder, after, usize::MAX, row).await.map_err(later)?;
     let pack = move || codec::encode("a listing", &serde_json::to_vec(&files).unwrap_or_default(), None);
-    Ok((Done, tokio::task::spawn_blocking(pack).await.map_err(later)?.map_err(later)?.into()))
+    Ok(tokio::task::spawn_blocking(pack).await.map_err(later)?.map_err(later)?.into())
 }
 
 #[cfg(test)]

@@ -5,10 +5,13 @@ use crate::link::{IDLE_LIMIT, NodeAddresses, QUICK, RegionLink};
 use crate::orders::{self, ForcedDatabase};
 use crate::pairing::RegionProbe;
 use crate::progress::{self, GeoGauges};
-use crate::sender::{self, Answered};
+use crate::sender;
 use crate::status::{self, GeoRow};
-use crate::wire::RegionResponse::{Later, Refused, Unavailable};
-use crate::wire::{self, DatabaseCall, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RegionRequest, RegionResponse};
+use crate::wire::RegionRefusal::{Later, Refused, Unavailable};
+use crate::wire::{
+    self, DatabaseCall, IncomingDatabase, IncomingRegion, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+    RegionRefusal, RegionRequest,
+};
 use crate::{checks, exchange, revocations, sessions};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -20,7 +23,7 @@ use quorate_proxy::ServerAnswer;
 use quorate_tasks::spawn_once_on;
 use quorate_transport::certificate::fingerprint;
 use quorate_transport::region::{RegionHandler, RegionKey};
-use quorate_transport::{PeerStream, Peers, StreamHandler, StreamKind, read_frame};
+use quorate_transport::{PeerStream, Peers, Protocol, Replied, StreamHandler, StreamKind, read_frame};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -137,13 +140,8 @@ enum RegionCaller {
     Forwarded(String),
 }
 
-fn message_of(answered: Answered) -> Bytes {
-    let (response, bytes) = answered.unwrap_or_else(|response| (response, Bytes::new()));
-    wire::join(&response, &bytes).into()
-}
-
-fn plain(response: RegionResponse) -> Result<Option<Bytes>, RegionResponse> {
-    Ok(Some(message_of(Err(response))))
+fn plain(replied: Replied<RegionRequest>) -> Result<Option<Bytes>, RegionRefusal> {
+    Ok(Some(wire::join(&replied.into_response(), &[]).into()))
 }
 
 impl RegionService {
@@ -151,7 +149,7 @@ impl RegionService {
         while let Ok(Ok(request)) = timeout(2 * IDLE_LIMIT, read_frame(&mut stream, MAX_REQUEST_BYTES)).await
         {
             let answer = self.answer(&caller, request, Some(&mut stream)).await;
-            let Some(response) = answer.unwrap_or_else(|refusal| Some(message_of(Err(refusal)))) else {
+            let Some(response) = answer.unwrap_or_else(|refusal| Some(refusal.into_frame())) else {
                 return;
             };
             if !matches!(timeout(WRITE_LIMIT, wire::write(&mut stream, &response)).await, Ok(Ok(()))) {
@@ -166,62 +164,62 @@ impl RegionService {
         caller: &RegionCaller,
         message: Bytes,
         stream: Option<&mut PeerStream>,
-    ) -> Result<Option<Bytes>, RegionResponse> {
+    ) -> Result<Option<Bytes>, RegionRefusal> {
         let unknown = || Refused(format!("release {} does not know this call", Release::CURRENT));
-        let (request, bytes) = wire::split(&message).ok_or_else(unknown)?;
-        let (region, request) = match (caller, request) {
-            (RegionCaller::Key(key), RegionRequest::Pair { secret, from }) => {
-                return plain(self.link.accept(*key, fingerprint(&secret), from).await);
+        let (request, bytes) = wire::split::<RegionRequest>(&message).ok_or_else(unknown)?;
+        let (region, request) = match (caller, request.into_incoming()) {
+            (RegionCaller::Key(key), IncomingRegion::Pair { secret, from, reply }) => {
+                return plain(reply.with(self.link.accept(*key, fingerprint(&secret), from).await?));
             }
             (RegionCaller::Key(key), request) => (self.link.region_of(key).await?, request),
             (RegionCaller::Forwarded(region), request) => (region.clone(), request),
         };
-        if let RegionRequest::Hello(from) = request {
-            return plain(self.link.greet(&region, from));
+        if let IncomingRegion::Hello { from, reply } = request {
+            return plain(reply.with(self.link.greet(&region, from)?));
         }
         // A stranger's connection, of a region that this node has only just heard of, has too little room.
         let (node, stream) =
             self.node.get().zip(stream).ok_or_else(|| Unavailable("it is starting".to_owned()))?;
         let map = node.map();
         match request {
-            RegionRequest::Pair { .. } | RegionRequest::Hello(_) => Err(unknown()),
-            RegionRequest::News { seen, known } => {
+            IncomingRegion::Pair { .. } | IncomingRegion::Hello { .. } => Err(unknown()),
+            IncomingRegion::News { seen, known, reply } => {
                 let runtime = node.runtime.clone();
                 let node = node.clone();
                 let answer = spawn_once_on("geo.answer", &runtime, async move {
                     exchange::answer(&node, &region, seen, &known).await
                 });
-                plain(answer.await.map_err(|error| Unavailable(error.to_string()))?)
+                plain(reply.with(answer.await.map_err(|error| Unavailable(error.to_string()))??))
             }
-            RegionRequest::Keys { current, next } => match caller {
+            IncomingRegion::Keys { current, next, reply } => match caller {
                 RegionCaller::Key(key) if *key == current => {
-                    plain(self.link.accept_keys(current, next).await)
+                    plain(reply.with(self.link.accept_keys(current, next).await?))
                 }
                 _ => Err(Refused("the call has come with another key".to_owned())),
             },
-            RegionRequest::AwaitLogins { key, roles, verifier } => {
-                plain(self.link.await_logins(&region, &key, roles, verifier).await)
+            IncomingRegion::AwaitLogins { key, roles, verifier, reply } => {
+                plain(reply.with(self.link.await_logins(&region, &key, roles, verifier).await?))
             }
-            RegionRequest::Copies => plain(RegionResponse::Copies(status::copies_for(node, &region).await)),
-            RegionRequest::Check { news, sizes, ends } => {
+            IncomingRegion::Copies { reply } => plain(reply.with(status::copies_for(node, &region).await)),
+            IncomingRegion::Check { news, sizes, ends, reply } => {
                 if !self.link.catches_up().await {
                     return Err(Unavailable(crate::pairing::NO_MAJORITY.to_owned()));
                 }
                 let manifest = news.manifest.as_ref().ok_or_else(unknown)?;
-                plain(RegionResponse::Problems(match ends {
+                plain(reply.with(match ends {
                     None => checks::of_following(node, &news, manifest, &sizes).await,
                     Some(ends) => checks::of_switch(node, &region, &news, manifest, &ends).await,
                 }))
             }
-            RegionRequest::MakeServerDatabase { key } => {
+            IncomingRegion::MakeServerDatabase { key, reply } => {
                 let (server, _) = map
                     .geo_server_keyed(&region, &key)
                     .ok_or_else(|| Refused("it has no such server".to_owned()))?;
                 let error =
                     node.parts.tenancy.make_server_database(server.id).await.err().map(|error| error.bytes());
-                Ok(Some(message_of(sessions::answered(ServerAnswer { notices: Vec::new(), error }))))
+                plain(reply.with(ServerAnswer { notices: Vec::new(), error }))
             }
-            RegionRequest::Database { id, call } => {
+            IncomingRegion::Database { id, call, .. } => {
                 let (map, id) = self.owned(node, &region, &id).await?;
                 let database = &map.databases[&id];
                 let primary =
@@ -238,9 +236,7 @@ impl RegionService {
                         .await
                         {
                             Ok(Ok(answer)) => Ok(Some(answer)),
-                            _ => {
-                                Ok(Some(message_of(about_database(node, &map, database, call, &bytes).await)))
-                            }
+                            _ => about_database(node, &map, database, call, bytes).await.map(Some),
                         }
                     }
                     (DatabaseCall::Wal(_) | DatabaseCall::Archive, Some(primary)) => {
@@ -249,9 +245,7 @@ impl RegionService {
                     (DatabaseCall::Gate, _) => {
                         sessions::splice(node, &map, database, &bytes, stream).await.map(|()| None)
                     }
-                    (call, _) => {
-                        Ok(Some(message_of(about_database(node, &map, database, call, &bytes).await)))
-                    }
+                    (call, _) => about_database(node, &map, database, call, bytes).await.map(Some),
                 }
             }
         }
@@ -262,7 +256,7 @@ impl RegionService {
         node: &GeoNode,
         region: &str,
         id: &str,
-    ) -> Result<(Arc<PartitionMap>, quorate_model::DatabaseId), RegionResponse> {
+    ) -> Result<(Arc<PartitionMap>, quorate_model::DatabaseId), RegionRefusal> {
         let find = || {
             let map = node.map();
             let found = node.find(&map, region, id).map(|database| (database.id, database.is_following()));
@@ -285,22 +279,27 @@ async fn about_database(
     map: &PartitionMap,
     database: &Database,
     call: DatabaseCall,
-    bytes: &[u8],
-) -> Answered {
-    let tenancy = &node.parts.tenancy;
-    match call {
-        DatabaseCall::Wal(request) => sender::wal(node, database, request).await,
-        DatabaseCall::Archive => sender::offer(node, map, database),
-        DatabaseCall::Get { path } => sender::get(node, database, &path).await,
-        DatabaseCall::List { folder, after } => sender::list(node, database, &folder, after.as_deref()).await,
-        DatabaseCall::Ask | DatabaseCall::Gate => sessions::ask(node, map, database, bytes).await,
-        DatabaseCall::Statement { user, order } => {
-            sessions::answered(tenancy.carry_out(sessions::target(database, user)?, order).await)
+    bytes: Bytes,
+) -> Result<Bytes, RegionRefusal> {
+    let replied = match call.into_incoming() {
+        IncomingDatabase::Wal { request, reply } => reply.with(sender::wal(node, database, request).await?),
+        IncomingDatabase::Archive { reply } => reply.with(sender::offer(node, map, database)?),
+        IncomingDatabase::Get { path, reply } => reply.with(sender::get(node, database, &path).await?),
+        IncomingDatabase::List { folder, after, reply } => {
+            reply.with(Some(sender::list(node, database, &folder, after.as_deref()).await?))
         }
-        DatabaseCall::Spread { user, mentioned } => {
-            sessions::answered(revocations::spread(node, sessions::target(database, user)?, mentioned).await)
+        IncomingDatabase::Ask { reply } => reply.with(sessions::ask(node, map, database, bytes).await?),
+        IncomingDatabase::Gate { .. } => {
+            return Err(Refused("a session needs a connection of its own".to_owned()));
         }
-    }
+        IncomingDatabase::Statement { user, order, reply } => {
+            reply.with(node.parts.tenancy.carry_out(sessions::target(database, user)?, order).await)
+        }
+        IncomingDatabase::Spread { user, mentioned, reply } => {
+            reply.with(revocations::spread(node, sessions::target(database, user)?, mentioned).await)
+        }
+    };
+    Ok(replied.into_response().into_frame())
 }
 
 /// To the primary's node, for as long as it is that.
@@ -309,7 +308,7 @@ async fn forward(
     (to, id): (NodeId, quorate_model::DatabaseId),
     region: String,
     request: &[u8],
-) -> Result<Bytes, RegionResponse> {
+) -> Result<Bytes, RegionRefusal> {
     let ask = async {
         let mut stream =
             node.parts.peers.open_shared(to, StreamKind::Region, region.into(), QUICK / 2).await.ok()?;
@@ -336,7 +335,7 @@ impl RegionHandler for RegionService {
     async fn call(&self, caller: Fingerprint, body: Bytes) -> Bytes {
         self.answer(&RegionCaller::Key(caller), body, None)
             .await
-            .map_or_else(|refusal| message_of(Err(refusal)), Option::unwrap_or_default)
+            .map_or_else(RegionRefusal::into_frame, Option::unwrap_or_default)
     }
 
     fn is_paired(&self, caller: &Fingerprint) -> bool {

@@ -5,9 +5,10 @@
 use crate::context::GeoNode;
 use crate::link::{CallFailure, QUICK};
 use crate::remote_archive::RemoteDatabase;
-use crate::sender::Answered;
-use crate::wire::RegionResponse::{Done, Later, Refused};
-use crate::wire::{self, DatabaseCall, RegionRequest, RegionResponse};
+use crate::wire::RegionRefusal::{Later, Refused};
+use crate::wire::{
+    self, AskGate, DatabaseCall, MakeServerDatabase, RegionRefusal, RegionResponse, RunStatement, SpreadRoles,
+};
 use bytes::Bytes;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::sleep::WakeCause;
@@ -17,7 +18,7 @@ use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
 use quorate_proxy::{
     OtherRegion, ProxyRequest, ProxyResponse, RoleRecord, ServerAgent, ServerAnswer, revokes_login,
 };
-use quorate_transport::{PeerStream, StreamKind, decode, encode};
+use quorate_transport::{PeerProtocol, PeerStream, StreamKind, encode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,19 +55,19 @@ impl SessionForwarder {
     fn remote(&self, database: quorate_model::DatabaseId) -> Option<RemoteDatabase> {
         RemoteDatabase::of(&self.0, &self.0.map(), database)
     }
+}
 
-    async fn statement(&self, region: &str, request: RegionRequest) -> ServerAnswer {
-        let error = match self.0.link.call(region, &request, STATEMENT_LIMIT).await {
-            Ok((RegionResponse::Answer { notices, error }, _)) => return ServerAnswer { notices, error },
-            Err(failure @ (CallFailure::Later(_) | CallFailure::Refused(_))) => {
-                SqlError::unavailable(failure.to_string())
-            }
-            _ => SqlError::unknown_outcome(
-                "the other region did not answer, and the statement may have taken effect",
-            ),
-        };
-        ServerAnswer { notices: Vec::new(), error: Some(error.bytes()) }
-    }
+fn statement_answer(reply: Result<ServerAnswer, CallFailure>) -> ServerAnswer {
+    let error = match reply {
+        Ok(answer) => return answer,
+        Err(failure @ (CallFailure::Later(_) | CallFailure::Refused(_))) => {
+            SqlError::unavailable(failure.to_string())
+        }
+        _ => SqlError::unknown_outcome(
+            "the other region did not answer, and the statement may have taken effect",
+        ),
+    };
+    ServerAnswer { notices: Vec::new(), error: Some(error.bytes()) }
 }
 
 #[async_trait::async_trait]
@@ -76,13 +77,8 @@ impl OtherRegion for SessionForwarder {
         let Some(remote) = self.remote(database) else {
             return Ok(ProxyResponse::NotOpen(CHANGED.to_owned()));
         };
-        match self
-            .0
-            .link
-            .call_with(&remote.region, (&remote.request(DatabaseCall::Ask), &encode(&question)), ASK_LIMIT)
-            .await
-        {
-            Ok((_, reply)) => ProxyResponse::parse(&reply).map_err(|fault| fault.to_string()),
+        match remote.ask_with(AskGate, &question.encode_message(), ASK_LIMIT).await {
+            Ok(reply) => ProxyRequest::decode_response(reply).map_err(|fault| fault.to_string()),
             Err(failure @ CallFailure::Later(_)) => Ok(ProxyResponse::NotOpen(failure.to_string())),
             // The addresses of nodes are not for clients.
             Err(_) => Err("the region that owns it does not answer".to_owned()),
@@ -108,7 +104,8 @@ impl ServerAgent for SessionForwarder {
         let Some(geo) = self.0.map().geo(server).filter(|geo| geo.follows()).cloned() else {
             return self.0.parts.tenancy.make_server_database(server).await;
         };
-        match self.statement(&geo.region, RegionRequest::MakeServerDatabase { key: geo.key }).await.error {
+        let reply = self.0.link.ask(&geo.region, MakeServerDatabase { key: geo.key }, STATEMENT_LIMIT).await;
+        match statement_answer(reply).error {
             Some(_) => {
                 Err(SqlError::unavailable(format!("region {} has not made the database", geo.region)).fatal())
             }
@@ -119,11 +116,7 @@ impl ServerAgent for SessionForwarder {
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer {
         match self.remote(by.database) {
             Some(remote) => {
-                self.statement(
-                    &remote.region,
-                    remote.request(DatabaseCall::Statement { user: by.user, order }),
-                )
-                .await
+                statement_answer(remote.ask(RunStatement { user: by.user, order }, STATEMENT_LIMIT).await)
             }
             None => self.0.parts.tenancy.carry_out(by, order).await,
         }
@@ -143,9 +136,8 @@ impl ServerAgent for SessionForwarder {
             return crate::revocations::spread(&self.0, by, mentioned).await;
         };
         let revokes = revokes_login(&mentioned);
-        let answer = self
-            .statement(&remote.region, remote.request(DatabaseCall::Spread { user: by.user, mentioned }))
-            .await;
+        let answer =
+            statement_answer(remote.ask(SpreadRoles { user: by.user, mentioned }, STATEMENT_LIMIT).await);
         // The change itself has been committed.
         let later = SqlError::warning("the change has not reached the server's other databases yet")
             .hint("It follows by itself.");
@@ -157,12 +149,8 @@ impl ServerAgent for SessionForwarder {
     }
 }
 
-pub fn answered(ServerAnswer { notices, error }: ServerAnswer) -> Answered {
-    Ok((RegionResponse::Answer { notices, error }, Bytes::new()))
-}
-
 /// At the owner, like what follows.
-pub fn target(database: &Database, user: String) -> Result<Target, RegionResponse> {
+pub fn target(database: &Database, user: String) -> Result<Target, RegionRefusal> {
     if RESERVED_LOGINS.contains(&user.as_str()) {
         return Err(Refused("that role is reserved".to_owned()));
     }
@@ -175,7 +163,7 @@ pub fn target(database: &Database, user: String) -> Result<Target, RegionRespons
     })
 }
 
-fn primary_node(map: &PartitionMap, database: &Database) -> Result<NodeId, RegionResponse> {
+fn primary_node(map: &PartitionMap, database: &Database) -> Result<NodeId, RegionRefusal> {
     match locate_primary(map, database.id) {
         PrimaryLocation::At { node, .. } => Ok(node),
         PrimaryLocation::Nowhere(phase) => Err(Later(format!("the database is {phase}"))),
@@ -183,13 +171,18 @@ fn primary_node(map: &PartitionMap, database: &Database) -> Result<NodeId, Regio
     }
 }
 
-pub async fn ask(node: &GeoNode, map: &PartitionMap, database: &Database, question: &[u8]) -> Answered {
+pub async fn ask(
+    node: &GeoNode,
+    map: &PartitionMap,
+    database: &Database,
+    question: Bytes,
+) -> Result<Bytes, RegionRefusal> {
     let refused = || Refused("that question is not for another region".to_owned());
-    let mut question: ProxyRequest = decode(question).map_err(|_| refused())?;
+    let mut question = ProxyRequest::decode_message(question).map_err(|_| refused())?;
     *database_of(&mut question).ok_or_else(refused)? = database.id;
     match &mut question {
         ProxyRequest::Role { .. } if database.is_asleep() => {
-            return Ok((Done, encode(&ProxyResponse::Asleep)));
+            return Ok(ProxyRequest::encode_response(ProxyResponse::Asleep));
         }
         ProxyRequest::CancelBackend { .. }
         | ProxyRequest::TerminateBackends { .. }
@@ -200,10 +193,8 @@ pub async fn ask(node: &GeoNode, map: &PartitionMap, database: &Database, questi
         ProxyRequest::Role { name, .. } => name.clone_from(&database.name),
         _ => {}
     }
-    Ok((
-        Done,
-        encode(&node.parts.sessions.ask_gate(primary_node(map, database)?, question).await.map_err(Later)?),
-    ))
+    let response = node.parts.sessions.ask_gate(primary_node(map, database)?, question).await;
+    response.map(ProxyRequest::encode_response).map_err(Later)
 }
 
 /// Joins the connection to the gate, and returns when the session has ended.
@@ -213,7 +204,7 @@ pub async fn splice(
     database: &Database,
     hello: &[u8],
     link: &mut PeerStream,
-) -> Result<(), RegionResponse> {
+) -> Result<(), RegionRefusal> {
     let hello = GateHandshake::parse(hello).map_err(|fault| Refused(fault.to_string()))?;
     let hello = GateHandshake {
         database: database.id,
@@ -242,7 +233,7 @@ pub async fn splice(
         tokio::time::sleep(FINAL_REPORT_WAIT).await;
     };
     let carry = async {
-        wire::write(link, &wire::join(&Done, &[])).await?;
+        wire::write(link, &wire::join(&RegionResponse::Done, &[])).await?;
         crate::splice::splice(link, &mut gate, BUFFER_BYTES).await
     };
     tokio::select! { _ = carry => Ok(()), () = left => Ok(()) }

@@ -4,7 +4,7 @@ use crate::context::GeoNode;
 use crate::link::CallFailure;
 use crate::progress::{NodeProgress, PrimaryProgress, gather};
 use crate::state::second_best;
-use crate::wire::{CopySummary, GeoLag, RegionRequest, RegionResponse, printable};
+use crate::wire::{CopySummary, GeoLag, GetCopies, RegionCopies, printable};
 use quorate_clock::unix_ms;
 use quorate_model::regions::servers::{GeoServer, WHOLE_UNTIL};
 use quorate_model::tenants::SERVER_DATABASE;
@@ -15,8 +15,6 @@ use std::time::Duration;
 const COPIES_LIMIT: Duration = Duration::from_millis(2_500);
 /// Beyond this, copies that have no other trouble count as lagging.
 const LAGGING_MS: u64 = 30_000;
-
-type RegionCopies = BTreeMap<String, (Option<String>, BTreeMap<String, CopySummary>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GeoState {
@@ -91,13 +89,8 @@ pub async fn copies_for(node: &GeoNode, region: &str) -> RegionCopies {
 }
 
 pub async fn ask_copies(node: &GeoNode, region: &str) -> Result<RegionCopies, CallFailure> {
-    let asked =
-        tokio::time::timeout(COPIES_LIMIT, node.link.call(region, &RegionRequest::Copies, COPIES_LIMIT))
-            .await;
-    match asked.map_err(|_| CallFailure::Unanswered("no answer in time".to_owned()))?? {
-        (RegionResponse::Copies(all), _) => Ok(all),
-        _ => Err(CallFailure::unexpected()),
-    }
+    let asked = tokio::time::timeout(COPIES_LIMIT, node.link.ask(region, GetCopies, COPIES_LIMIT)).await;
+    asked.map_err(|_| CallFailure::Unanswered("no answer in time".to_owned()))?
 }
 
 fn as_owner(

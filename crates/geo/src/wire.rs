@@ -6,6 +6,7 @@ use quorate_config::token::TokenSecret;
 use quorate_model::regions::news::{RegionNews, ServerNews};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{ClusterId, Lsn, Timeline};
+use quorate_proxy::ServerAnswer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,76 +22,64 @@ pub const MAX_RESPONSE_BYTES: usize = quorate_archive::codec::CONTENT_LIMIT_BYTE
 /// Of a text from another cluster.
 const MAX_TEXT_CHARS: usize = 400;
 
-/// It has no `Debug`, because of the secret.
-#[derive(Serialize, Deserialize)]
-pub enum RegionRequest {
-    /// The only call that a stranger may make.
-    Pair {
-        secret: TokenSecret,
-        from: Introduction,
-    },
-    Hello(Introduction),
-    /// Waits a second for news whose digest is not `seen`. `known` has the digests of the caller's manifests.
-    News {
-        seen: u64,
-        known: BTreeMap<String, u64>,
-    },
-    /// What keeps the other region from following this server, and with `ends` from owning it.
-    Check {
-        news: Box<ServerNews>,
-        sizes: BTreeMap<String, u64>,
-        ends: Option<BTreeMap<String, Lsn>>,
-    },
-    /// How the caller's databases are doing there.
-    Copies,
-    MakeServerDatabase {
-        key: String,
-    },
-    /// About a database that the other region owns, by its id in both.
-    Database {
-        id: String,
-        call: DatabaseCall,
-    },
-    /// The caller uses `current`, and its earlier keys are to be refused. With `next`, it is about to change to that key.
-    /// The answer names the nodes that have not confirmed this. Since 0.10, like the next.
-    Keys {
-        current: Fingerprint,
-        next: Option<Fingerprint>,
-    },
-    /// Waits until the follower has this version of a server's roles, and the admin login's verifier with this hash.
-    AwaitLogins {
-        key: String,
-        roles: u64,
-        verifier: Fingerprint,
-    },
+quorate_transport::requests! {
+    /// It has no `Debug`, because of the secret.
+    #[derive(Serialize, Deserialize)]
+    pub enum RegionRequest -> RegionResponse, handled as IncomingRegion {
+        /// The only call that a stranger may make.
+        Pair { secret: TokenSecret, from: Introduction } as PairRegions -> Introduction => Hello,
+        Hello(from: Introduction) as GreetRegion -> Introduction => Hello,
+        /// Waits a second for news whose digest is not `seen`. `known` has the digests of the caller's manifests.
+        News { seen: u64, known: BTreeMap<String, u64> } as GetRegionNews -> (u64, Option<RegionNews>) => {
+            (digest, news) = News { digest, news },
+        },
+        /// What keeps the other region from following this server, and with `ends` from owning it.
+        Check { news: Box<ServerNews>, sizes: BTreeMap<String, u64>, ends: Option<BTreeMap<String, Lsn>> }
+            as CheckServer -> Vec<String> => Problems,
+        /// How the caller's databases are doing there.
+        Copies as GetCopies -> RegionCopies => Copies,
+        MakeServerDatabase { key: String } as MakeServerDatabase -> ServerAnswer => {
+            (ServerAnswer { notices, error }) = Answer { notices, error },
+        },
+        /// About a database that the other region owns, by its id in both.
+        Database { id: String, call: DatabaseCall } as AboutDatabase -> RegionResponse => _,
+        /// The caller uses `current`, and its earlier keys are to be refused. With `next`, it is about to change to that key.
+        /// The answer names the nodes that have not confirmed this. Since 0.10, like the next.
+        Keys { current: Fingerprint, next: Option<Fingerprint> } as AnnounceKeys -> Vec<String> => Problems,
+        /// Waits until the follower has this version of a server's roles, and the admin login's verifier with this hash.
+        AwaitLogins { key: String, roles: u64, verifier: Fingerprint } as AwaitLogins -> () => { () = Done },
+    }
 }
 
-#[derive(Serialize, Deserialize)]
-pub enum DatabaseCall {
-    Wal(WalRequest),
-    Archive,
-    /// Only within the branch that it writes, like the next.
-    Get {
-        path: String,
-    },
-    List {
-        folder: String,
-        after: Option<String>,
-    },
-    /// The bytes are a request for its gate.
-    Ask,
-    /// The bytes are a gate's handshake. After the response, the connection is the session's.
-    Gate,
-    /// A tenant's statement about databases.
-    Statement {
-        user: String,
-        order: String,
-    },
-    /// A tenant has changed roles.
-    Spread {
-        user: String,
-        mentioned: Vec<String>,
-    },
+quorate_transport::requests! {
+    #[derive(Clone, Serialize, Deserialize)]
+    pub enum DatabaseCall -> DatabaseResponse, handled as IncomingDatabase {
+        Wal(request: WalRequest) as GetWal -> (WalAnswer, Bytes) => {
+            (answer, bytes) = Wal(answer, bytes),
+        },
+        Archive as GetArchiveOffer -> ArchiveOffer => Archive,
+        /// Only within the branch that it writes, like the next.
+        Get { path: String } as GetArchiveObject -> Option<Bytes> => {
+            (Some(bytes)) = Done(bytes),
+            None = Missing,
+        },
+        List { folder: String, after: Option<String> } as ListArchiveFolder -> Option<Bytes> => {
+            (Some(bytes)) = Done(bytes),
+            None = Missing,
+        },
+        /// The bytes are a request for its gate.
+        Ask as AskGate -> Bytes => Done,
+        /// The bytes are a gate's handshake. After the response, the connection is the session's.
+        Gate as JoinGate -> Bytes => Done,
+        /// A tenant's statement about databases.
+        Statement { user: String, order: String } as RunStatement -> ServerAnswer => {
+            (ServerAnswer { notices, error }) = Answer { notices, error },
+        },
+        /// A tenant has changed roles.
+        Spread { user: String, mentioned: Vec<String> } as SpreadRoles -> ServerAnswer => {
+            (ServerAnswer { notices, error }) = Answer { notices, error },
+        },
+    }
 }
 
 /// What a cluster says of itself.
@@ -185,8 +174,7 @@ pub enum RegionResponse {
         news: Option<RegionNews>,
     },
     Problems(Vec<String>),
-    /// By the keys of servers: why databases are missing, and the others by their ids.
-    Copies(BTreeMap<String, (Option<String>, BTreeMap<String, CopySummary>)>),
+    Copies(RegionCopies),
     Wal(WalAnswer),
     Archive(ArchiveOffer),
     Missing,
@@ -197,6 +185,59 @@ pub enum RegionResponse {
     },
     /// With the bytes that the call has asked for, if any.
     Done,
+}
+
+/// By the keys of servers: why databases are missing, and the others by their ids.
+pub type RegionCopies = BTreeMap<String, (Option<String>, BTreeMap<String, CopySummary>)>;
+
+/// The responses that any request may get.
+pub enum RegionRefusal {
+    Refused(String),
+    Unavailable(String),
+    Later(String),
+}
+
+impl RegionRefusal {
+    pub fn into_frame(self) -> Bytes {
+        let head = match self {
+            Self::Refused(why) => RegionResponse::Refused(why),
+            Self::Unavailable(why) => RegionResponse::Unavailable(why),
+            Self::Later(why) => RegionResponse::Later(why),
+        };
+        join(&head, &[]).into()
+    }
+}
+
+/// A [`RegionResponse`] about a database, together with the bytes behind it.
+pub enum DatabaseResponse {
+    Wal(WalAnswer, Bytes),
+    Archive(ArchiveOffer),
+    Missing,
+    Answer { notices: Vec<u8>, error: Option<Vec<u8>> },
+    Done(Bytes),
+}
+
+impl DatabaseResponse {
+    pub fn from_parts(head: RegionResponse, bytes: Bytes) -> Option<DatabaseResponse> {
+        Some(match head {
+            RegionResponse::Wal(answer) => Self::Wal(answer, bytes),
+            RegionResponse::Archive(offer) => Self::Archive(offer),
+            RegionResponse::Missing => Self::Missing,
+            RegionResponse::Answer { notices, error } => Self::Answer { notices, error },
+            RegionResponse::Done => Self::Done(bytes),
+            _ => return None,
+        })
+    }
+
+    pub fn into_frame(self) -> Bytes {
+        Bytes::from(match self {
+            Self::Wal(answer, bytes) => join(&RegionResponse::Wal(answer), &bytes),
+            Self::Archive(offer) => join(&RegionResponse::Archive(offer), &[]),
+            Self::Missing => join(&RegionResponse::Missing, &[]),
+            Self::Answer { notices, error } => join(&RegionResponse::Answer { notices, error }, &[]),
+            Self::Done(bytes) => join(&RegionResponse::Done, &bytes),
+        })
+    }
 }
 
 /// Without its length.

@@ -5,6 +5,7 @@
 //! have expired; the handler decides what that allows. A connection carries one request and one response.
 
 use crate::certificate::CertificateFacts;
+use crate::error::RpcError;
 use crate::frame::{read_frame, write_frame};
 use crate::identity::Identity;
 use crate::verify::{AnyNode, ENROLMENT_ALPN, provider};
@@ -65,6 +66,13 @@ pub enum EnrolmentError {
     /// The request may have been carried out.
     #[error("no answer: {0}")]
     NoAnswer(io::Error),
+}
+
+/// A response that cannot be read is no answer.
+impl From<RpcError> for EnrolmentError {
+    fn from(error: RpcError) -> Self {
+        EnrolmentError::NoAnswer(io::Error::other(error))
+    }
 }
 
 /// Makes one call. `deadline` limits the wait for the response.

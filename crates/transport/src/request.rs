@@ -91,7 +91,8 @@ impl BareReply {
 ///
 /// After `=>` stands the variant of the response that holds the reply, or a table of replies and their variants. Each
 /// side of that table serves as pattern and as expression; a reply of several tokens needs parentheses. With
-/// [`BareReply`] as the response, rows have no `=>`.
+/// [`BareReply`] as the response, rows have no `=>`. A row that carries the request of an inner protocol has that
+/// protocol's response in its reply, or ends with `=> _` if both share their response.
 ///
 /// `requests!(Message -> Reply)` makes an existing type a protocol with one request.
 #[macro_export]
@@ -136,6 +137,15 @@ macro_rules! requests {
 
         fn read_reply(response: $crate::BareReply) -> ::std::result::Result<Self::Reply, $crate::RpcError> {
             response.read()
+        }
+    };
+    (@replies $response:ident _) => {
+        fn write_reply(reply: $response) -> $response {
+            reply
+        }
+
+        fn read_reply(response: $response) -> ::std::result::Result<$response, $crate::RpcError> {
+            Ok(response)
         }
     };
     (@replies $response:ident $variant:ident) => {

@@ -4,11 +4,10 @@ use super::exit;
 use quorate_config::token::JoinToken;
 use quorate_model::NodeId;
 use quorate_node::address;
-use quorate_node::enrolment::wire::{
-    EnrolmentOutcome, EnrolmentRefusal, EnrolmentRequest, EnrolmentResponse, JoinStep,
-};
-use quorate_transport::enrolment::{self, ClusterTrust, EnrolmentError};
-use quorate_transport::{decode, encode};
+use quorate_node::enrolment::link::ask_at;
+use quorate_node::enrolment::wire::{EnrolmentRefusal, JoinCall, JoinStep};
+use quorate_transport::Request;
+use quorate_transport::enrolment::{ClusterTrust, EnrolmentError};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -31,27 +30,30 @@ pub enum JoinError {
 }
 
 /// A node's response.
-pub struct JoinReply {
-    pub response: EnrolmentResponse,
+pub struct JoinReply<T> {
+    pub response: T,
     pub node: NodeId,
     /// This machine's address on the way to that node.
     pub local: IpAddr,
 }
 
 impl JoiningMachine {
-    pub async fn ask(&self, address: &str, step: JoinStep) -> Result<JoinReply, JoinError> {
+    pub async fn ask<R: Request<Protocol = JoinStep>>(
+        &self,
+        address: &str,
+        step: R,
+    ) -> Result<JoinReply<R::Reply>, JoinError> {
         let failed = |error| JoinError::Call(address.to_owned(), error);
         let to = address::resolve(address, self.listen)
             .await
             .map_err(EnrolmentError::NotConnected)
             .map_err(failed)?;
-        let request =
-            EnrolmentRequest::Join { secret: self.token.secret, public_key: self.public_key.clone(), step };
+        let step = step.into_message();
+        let request = JoinCall { secret: self.token.secret, public_key: self.public_key.clone(), step };
         let trust = ClusterTrust::Pinned(self.token.authority);
-        let reply = enrolment::call(to, &trust, &encode(&request), DEADLINE).await.map_err(failed)?;
-        let outcome: EnrolmentOutcome = decode(&reply.body)
-            .map_err(|error| failed(EnrolmentError::NoAnswer(std::io::Error::other(error))))?;
-        Ok(JoinReply { response: outcome?, node: reply.node, local: reply.local })
+        let reply = ask_at(to, &trust, request, DEADLINE).await.map_err(failed)?;
+        let response = R::read_reply(reply.outcome?).map_err(|error| failed(error.into()))?;
+        Ok(JoinReply { response, node: reply.node, local: reply.local })
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_config::token::{JoinToken, MAX_ADDRESSES};
 use quorate_model::{NodeId, Release, postgres};
 use quorate_node::directory::book::Announcement;
 use quorate_node::directory::stored::StoredMembers;
-use quorate_node::enrolment::wire::{ClusterOutline, EnrolmentResponse, JoinStep, MemberOutline, Welcome};
+use quorate_node::enrolment::wire::{AdmitMachine, ClusterOutline, InspectCluster, MemberOutline, Welcome};
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::instance::Postgres;
 use quorate_transport::authority::{self, NodeKey};
@@ -93,9 +93,9 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
 
     machine.begin(&draft.config)?;
     key.store(&draft.config.tls_dir)?;
-    let step = JoinStep::Admit { record: Box::new(draft.config.record()), replaces };
+    let step = AdmitMachine { record: Box::new(draft.config.record()), replaces };
     let welcome = match applicant.ask(&sponsor.address, step).await.map(|reply| reply.response) {
-        Ok(EnrolmentResponse::Admitted(welcome)) => welcome,
+        Ok(welcome) => welcome,
         Err(error) if error.changed_nothing() => {
             if !machine.is_resumed {
                 machine.undo(&draft.config)?;
@@ -164,15 +164,14 @@ fn read_token(typed: Option<String>, file: Option<&Path>) -> anyhow::Result<Join
 /// Asks all addresses at once, since some may be of lost machines.
 async fn find_sponsor(applicant: &JoiningMachine, addresses: &[HostPort]) -> anyhow::Result<Sponsor> {
     let addresses: BTreeSet<String> = addresses.iter().map(HostPort::to_string).collect();
-    let ask = async |address: String| (applicant.ask(&address, JoinStep::Inspect).await, address);
+    let ask = async |address: String| (applicant.ask(&address, InspectCluster).await, address);
     let mut answers: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
     let mut errors = Vec::new();
     while let Some((answer, address)) = answers.next().await {
         match answer {
-            Ok(JoinReply { response: EnrolmentResponse::Cluster(outline), node, local }) => {
+            Ok(JoinReply { response: outline, node, local }) => {
                 return Ok(Sponsor { address, node, local, outline, answered_ms: unix_ms() });
             }
-            Ok(_) => bail!("{address} has given an unexpected answer"),
             Err(error) => errors.push(error),
         }
     }

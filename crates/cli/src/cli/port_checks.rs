@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt};
 use quorate_config::Config;
 use quorate_node::address;
-use quorate_node::enrolment::wire::{EnrolmentResponse, JoinStep, MemberOutline};
+use quorate_node::enrolment::wire::{CheckJoinPorts, MemberOutline};
 use quorate_ring::port_check;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -105,18 +105,17 @@ async fn check(
         }
     };
     let answer = tokio::select! {
-        answer = machine.ask(theirs, JoinStep::CheckPorts { address: ours.to_string(), nonce }) => answer,
+        answer = machine.ask(theirs, CheckJoinPorts { address: ours.to_string(), nonce }) => answer,
         never = sending => never,
     };
     let (tcp_error, udp_arrived) = match answer.map(|reply| reply.response) {
-        Ok(EnrolmentResponse::Ports { tcp_error, udp_arrived }) => (tcp_error, udp_arrived),
+        Ok(found) => found,
         Err(JoinError::Call(_, error)) => {
             bail!(
                 "this machine does not reach {name} at {theirs} by TCP: {error}; hint: open that port for TCP and UDP"
             )
         }
         Err(error) => return Err(most_telling(&[error])),
-        Ok(_) => bail!("{name} has given an unexpected answer"),
     };
     let mut has_arrived = async |protocol| {
         let expected = (protocol, datagram.clone());

@@ -3,8 +3,7 @@
 use super::certificates::key_holders;
 use super::link::EnrolmentLink;
 use super::wire::{
-    ClusterOutline, EnrolmentOutcome, EnrolmentRefusal, EnrolmentRequest, EnrolmentResponse, JoinStep,
-    MemberOutline, Welcome,
+    ClusterOutline, EnrolmentRefusal, IncomingJoin, JoinStep, MemberOutline, SignJoining, Welcome,
 };
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminContext, removal};
@@ -16,9 +15,9 @@ use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap, Sq
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_ring::Ring;
 use quorate_ring::port_check::{self, PortCheckNonce};
-use quorate_transport::CA_FILE;
 use quorate_transport::authority::SigningRequest;
 use quorate_transport::certificate::fingerprint;
+use quorate_transport::{CA_FILE, Protocol, Replied};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -42,7 +41,12 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub async fn answer(&self, token: Fingerprint, public_key: Vec<u8>, step: JoinStep) -> EnrolmentOutcome {
+    pub async fn answer(
+        &self,
+        token: Fingerprint,
+        public_key: Vec<u8>,
+        step: JoinStep,
+    ) -> Result<Replied<JoinStep>, EnrolmentRefusal> {
         let key = fingerprint(&public_key);
         let is_current = matches!(timeout(BARRIER_LIMIT, self.map.read_barrier()).await, Ok(Ok(())));
         let map = self.map.last_known();
@@ -57,16 +61,23 @@ impl Admission {
             tracing::warn!(token = token_id(&token), %refusal, "refused a join");
             Refused(format!("{refusal}; hint: \"quorate token create\" on any node makes a new one"))
         })?;
-        match step {
-            JoinStep::Inspect => self.outline(&map, &key).await,
-            JoinStep::CheckPorts { address, nonce } => Ok(self.check_ports(&address, &nonce).await),
-            JoinStep::Admit { record, replaces } => {
-                self.admit(&map, Applicant { record: *record, key, token, replaces }, public_key).await
+        Ok(match step.into_incoming() {
+            IncomingJoin::Inspect { reply } => reply.with(self.outline(&map, &key).await?),
+            IncomingJoin::CheckPorts { address, nonce, reply } => {
+                reply.with(self.check_ports(&address, &nonce).await)
             }
-        }
+            IncomingJoin::Admit { record, replaces, reply } => {
+                let applicant = Applicant { record: *record, key, token, replaces };
+                reply.with(self.admit(&map, applicant, public_key).await?)
+            }
+        })
     }
 
-    async fn outline(&self, map: &PartitionMap, key: &Fingerprint) -> EnrolmentOutcome {
+    async fn outline(
+        &self,
+        map: &PartitionMap,
+        key: &Fingerprint,
+    ) -> Result<ClusterOutline, EnrolmentRefusal> {
         let id = map.cluster.ok_or_else(|| Unavailable("the cluster has no id yet".to_owned()))?;
         let (answering, addresses) =
             (self.context.reachability().await.answering, self.link.directory.addresses());
@@ -88,7 +99,7 @@ impl Admission {
             majors: map.installed_majors(record.id).unwrap_or_default(),
         };
         let majors: BTreeSet<u32> = map.databases.keys().filter_map(|id| map.database_major(*id)).collect();
-        Ok(EnrolmentResponse::Cluster(ClusterOutline {
+        Ok(ClusterOutline {
             name: self.config.cluster_name.clone().unwrap_or_else(|| id.to_string()),
             id,
             members: records.map(outline).collect(),
@@ -96,10 +107,11 @@ impl Admission {
             settings: self.config.shared_settings().to_string(),
             admitted_as: map.roster.joining_with(key).map(|node| node.record.id),
             now_ms: unix_ms(),
-        }))
+        })
     }
 
-    async fn check_ports(&self, address: &str, nonce: &PortCheckNonce) -> EnrolmentResponse {
+    /// Returns the error of TCP, and whether a datagram has arrived.
+    async fn check_ports(&self, address: &str, nonce: &PortCheckNonce) -> (Option<String>, bool) {
         let datagram = port_check::datagram(nonce);
         let to = address::resolve(address, self.config.listen.peer.ip()).await;
         let by_tcp = async {
@@ -122,7 +134,7 @@ impl Admission {
             false
         };
         let (connected, udp_arrived) = tokio::join!(by_tcp, by_udp);
-        EnrolmentResponse::Ports { tcp_error: connected.err().map(|error| error.to_string()), udp_arrived }
+        (connected.err().map(|error| error.to_string()), udp_arrived)
     }
 
     async fn admit(
@@ -130,7 +142,7 @@ impl Admission {
         map: &PartitionMap,
         mut applicant: Applicant,
         public_key: Vec<u8>,
-    ) -> EnrolmentOutcome {
+    ) -> Result<Box<Welcome>, EnrolmentRefusal> {
         let host = HostPort::parse(&applicant.record.peer, DEFAULT_PEER_PORT).map_err(Refused)?.host;
         if let Some(old) = applicant.replaces.filter(|_| map.roster.joining_with(&applicant.key).is_none()) {
             removal::check_replacement(self.context.as_ref(), map, old).await.map_err(refused)?;
@@ -161,14 +173,9 @@ impl Admission {
         };
         tracing::info!(name, %id, token, "admitted a node");
         let lifetime_s = self.config.tls.node_lifetime_s;
-        let request = EnrolmentRequest::SignJoining(SigningRequest {
-            node: id,
-            public_key,
-            hosts: vec![host],
-            lifetime_s,
-        });
-        let certificate = self.link.ask_for_pem(&key_holders(&self.link, &self.map), &request).await;
-        Ok(EnrolmentResponse::Admitted(Box::new(Welcome {
+        let request = SignJoining(SigningRequest { node: id, public_key, hosts: vec![host], lifetime_s });
+        let certificate = self.link.first_reply(&key_holders(&self.link, &self.map), &request).await;
+        Ok(Box::new(Welcome {
             id,
             certificate: certificate
                 .ok_or_else(|| Unfinished("no node has signed the certificate".to_owned()))?,
@@ -176,7 +183,7 @@ impl Admission {
             cluster_key: crate::config::cluster_keys_text(&cluster_key),
             admin_user: self.config.admin.user.clone(),
             admin_password,
-        })))
+        }))
     }
 }
 

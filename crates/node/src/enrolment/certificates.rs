@@ -1,7 +1,7 @@
 //! Keeps this node's certificate current, and the authority's key on the nodes that are to hold it.
 
 use super::link::EnrolmentLink;
-use super::wire::EnrolmentRequest;
+use super::wire::{GetAuthorityKey, RenewCertificate, SignForClients};
 use crate::admin::timestamp::iso8601;
 use crate::metrics::record_certificate_end;
 use anyhow::Context;
@@ -133,13 +133,13 @@ impl CertificateKeeper {
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
-        let request = EnrolmentRequest::Renew { lifetime_s: self.lifetime_s, host: self.unnamed_host() };
+        let request = RenewCertificate { lifetime_s: self.lifetime_s, host: self.unnamed_host() };
         // After a long absence the voters may be others.
         let (own, others) =
             self.link.directory.addresses().into_keys().partition(|n| *n == self.link.identity.node());
         // The others first: it is their clocks that the certificate must satisfy.
-        let pem = match self.link.ask_for_pem(&others, &request).await {
-            None => self.link.ask_for_pem(&own, &request).await,
+        let pem = match self.link.first_reply(&others, &request).await {
+            None => self.link.first_reply(&own, &request).await,
             pem => pem,
         };
         let pem = pem.context(
@@ -174,8 +174,8 @@ impl CertificateKeeper {
     /// A certificate and its key, as PEM.
     async fn client_pair(&self) -> Option<String> {
         let key = authority::NodeKey::generate().ok()?;
-        let request = EnrolmentRequest::SignForClients { public_key: key.public_key() };
-        Some(self.link.ask_for_pem(&key_holders(&self.link, &self.map), &request).await? + &key.pem())
+        let request = SignForClients { public_key: key.public_key() };
+        Some(self.link.first_reply(&key_holders(&self.link, &self.map), &request).await? + &key.pem())
     }
 
     async fn keep_authority_key(&self) {
@@ -206,7 +206,7 @@ impl CertificateKeeper {
         match (holders.contains(&self.link.identity.node()), has_key) {
             (true, false) => {
                 let nodes = self.link.directory.addresses().into_keys().collect();
-                if let Some(key) = self.link.ask_for_pem(&nodes, &EnrolmentRequest::AuthorityKey).await {
+                if let Some(key) = self.link.first_reply(&nodes, &GetAuthorityKey).await {
                     Authority::with_key(&self.tls_dir, &key)?;
                     self.write(CA_KEY_FILE, key, Secrecy::Secret).await?;
                     tracing::info!("this node holds the authority's key now");

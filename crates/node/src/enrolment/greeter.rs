@@ -2,7 +2,7 @@
 //! all changed finds itself again as long as each node reaches one other.
 
 use super::link::EnrolmentLink;
-use super::wire::{EnrolmentRequest, EnrolmentResponse};
+use super::wire::GreetNode;
 use crate::directory::stored::StoredMembers;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
@@ -136,10 +136,8 @@ impl Greeter {
 async fn greet(link: &EnrolmentLink, address: &str) -> anyhow::Result<(NodeId, u64)> {
     let own = link.directory.announcement();
     let generation = own.generation;
-    let request = EnrolmentRequest::Greet { cluster: link.identity.cluster(), own };
-    let (node, EnrolmentResponse::Book(book)) = link.ask(address, &request).await? else {
-        anyhow::bail!("an unexpected answer")
-    };
+    let request = GreetNode { cluster: link.identity.cluster(), own };
+    let (node, book) = link.request(address, request).await?;
     link.directory.merge(book);
     Ok((node, generation))
 }

@@ -2,7 +2,7 @@
 
 use super::admission::Admission;
 use super::certificates::key_holders;
-use super::wire::{EnrolmentOutcome, EnrolmentRefusal, EnrolmentRequest, EnrolmentResponse};
+use super::wire::{EnrolmentRefusal, EnrolmentRequest, IncomingEnrolment, NodeRemoved};
 use crate::admin::AdminContext;
 use crate::config::Config;
 use crate::directory::book::AddressBook;
@@ -16,7 +16,7 @@ use quorate_ring::Ring;
 use quorate_transport::authority::{Authority, CA_KEY_FILE, SigningRequest};
 use quorate_transport::certificate::{CertificateFacts, fingerprint};
 use quorate_transport::enrolment::EnrolmentHandler;
-use quorate_transport::{decode, encode};
+use quorate_transport::{Protocol, Replied, decode, encode};
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
@@ -38,7 +38,7 @@ pub struct EnrolmentService {
 impl EnrolmentHandler for EnrolmentService {
     async fn call(&self, caller: Option<CertificateFacts>, body: Bytes) -> Bytes {
         encode(&match decode(&body) {
-            Ok(request) => self.answer(caller, request).await,
+            Ok(request) => self.answer(caller, request).await.map(Replied::into_response),
             Err(_) => Err(Refused(format!("release {} does not understand the request", crate::VERSION))),
         })
     }
@@ -56,67 +56,71 @@ impl EnrolmentService {
         Arc::new(EnrolmentService { admission, joins: Semaphore::new(JOINS_AT_ONCE) })
     }
 
-    async fn answer(&self, caller: Option<CertificateFacts>, request: EnrolmentRequest) -> EnrolmentOutcome {
+    async fn answer(
+        &self,
+        caller: Option<CertificateFacts>,
+        request: EnrolmentRequest,
+    ) -> Result<Replied<EnrolmentRequest>, EnrolmentRefusal> {
+        let request = request.into_incoming();
         let Admission { link, map, .. } = &self.admission;
-        if let EnrolmentRequest::Join { secret, public_key, step } = request {
+        if let IncomingEnrolment::Join { secret, public_key, step, reply } = request {
             let _turn =
                 self.joins.try_acquire().map_err(|_| Unavailable("too many machines are joining".into()))?;
-            return self.admission.answer(fingerprint(&secret), public_key, step).await;
+            let replied = self.admission.answer(fingerprint(&secret), public_key, step).await?;
+            return Ok(reply.with(replied.into_response()));
         }
         let Some((node, certificate)) = caller.and_then(|facts| Some((facts.node?, facts))) else {
             return Err(Refused("this needs the certificate of a node".to_owned()));
         };
         // While this node was away, others may have joined that it needs for a majority. Only their greeting tells of them.
         let is_known = link.directory.knows(node)
-            || matches!(request, EnrolmentRequest::Greet { .. })
+            || matches!(request, IncomingEnrolment::Greet { .. })
                 && !matches!(tokio::time::timeout(LEADER_PATIENCE, map.read_barrier()).await, Ok(Ok(_)));
         match request {
             // Clusters that share an authority share ids too, so this comes before all that concerns an id.
-            EnrolmentRequest::Greet { cluster: Some(theirs), .. }
-            | EnrolmentRequest::Addresses { cluster: theirs }
+            IncomingEnrolment::Greet { cluster: Some(theirs), .. }
+            | IncomingEnrolment::Addresses { cluster: theirs, .. }
                 if link.identity.cluster().is_some_and(|ours| ours != theirs) =>
             {
                 Err(Refused("it belongs to another cluster".to_owned()))
             }
-            EnrolmentRequest::CanSign => Ok(EnrolmentResponse::CanSign(self.authority().await.is_ok())),
+            IncomingEnrolment::CanSign { reply } => Ok(reply.with(self.authority().await.is_ok())),
             // This is how the node learns of it.
-            _ if link.directory.is_removed(node) => {
-                Ok(EnrolmentResponse::Book(AddressBook { removed: [node].into(), ..AddressBook::default() }))
-            }
+            _ if link.directory.is_removed(node) => Ok(Replied::refusal(NodeRemoved(node))),
             _ if !is_known => Err(Refused(format!("{node} is not a node of this cluster"))),
-            EnrolmentRequest::Greet { own, .. } => {
+            IncomingEnrolment::Greet { own, reply, .. } => {
                 let address = own.address.clone();
                 link.directory.merge(AddressBook { nodes: [(node, own)].into(), ..AddressBook::default() });
                 // The node has just started, so its name may have a new address.
                 let directory = link.directory.clone();
                 tokio::spawn(async move { directory.resolve(&address).await });
-                Ok(EnrolmentResponse::Book(link.directory.stored().book))
+                Ok(reply.with(link.directory.stored().book))
             }
-            EnrolmentRequest::Addresses { .. } => Ok(EnrolmentResponse::Book(link.directory.stored().book)),
-            EnrolmentRequest::Renew { lifetime_s, host } => {
+            IncomingEnrolment::Addresses { reply, .. } => Ok(reply.with(link.directory.stored().book)),
+            IncomingEnrolment::Renew { lifetime_s, host, reply } => {
                 let CertificateFacts { public_key, mut hosts, .. } = certificate;
                 if let Some(host) = host {
                     hosts.drain(..(hosts.len() + 1).saturating_sub(MAX_HOSTS));
                     hosts.push(host);
                 }
-                self.sign(SigningRequest { node, public_key, hosts, lifetime_s }).await
+                Ok(reply.with(self.sign(SigningRequest { node, public_key, hosts, lifetime_s }).await?))
             }
             _ if certificate.not_after < unix_ms() / 1000 => {
                 Err(Refused("the certificate has expired".to_owned()))
             }
-            EnrolmentRequest::SignForClients { public_key } => {
+            IncomingEnrolment::SignForClients { public_key, reply } => {
                 let lifetime_s = certificate.not_after.saturating_sub(unix_ms() / 1000);
                 let request = SigningRequest { node, public_key, hosts: certificate.hosts, lifetime_s };
                 let pem = self.authority().await?.0.sign_for_clients(&request, SystemTime::now());
-                pem.map(EnrolmentResponse::Pem).map_err(|error| Refused(error.to_string()))
+                pem.map(|pem| reply.with(pem)).map_err(|error| Refused(error.to_string()))
             }
-            EnrolmentRequest::AuthorityKey if key_holders(link, map).contains(&node) => {
-                Ok(EnrolmentResponse::Pem(self.authority().await?.1))
+            IncomingEnrolment::AuthorityKey { reply } if key_holders(link, map).contains(&node) => {
+                Ok(reply.with(self.authority().await?.1))
             }
-            EnrolmentRequest::SignJoining(request)
+            IncomingEnrolment::SignJoining { request, reply }
                 if self.is_admitted(request.node, &request.public_key).await =>
             {
-                self.sign(request).await
+                Ok(reply.with(self.sign(request).await?))
             }
             _ => Err(Refused(format!("{node} may not ask for this"))),
         }
@@ -133,11 +137,11 @@ impl EnrolmentService {
                 .is_some_and(|known| known.key == fingerprint(public_key))
     }
 
-    async fn sign(&self, request: SigningRequest) -> EnrolmentOutcome {
+    async fn sign(&self, request: SigningRequest) -> Result<String, EnrolmentRefusal> {
         let (authority, _) = self.authority().await?;
         let pem = authority.sign(&request, SystemTime::now()).map_err(|error| Refused(error.to_string()))?;
         tracing::info!(of = %request.node, "signed a node's certificate");
-        Ok(EnrolmentResponse::Pem(pem))
+        Ok(pem)
     }
 
     /// With its key as PEM. Read for each use, since the key comes and goes.

@@ -1,13 +1,14 @@
 //! Before a daemon announces itself, it asks whether it was removed, and whether another one runs with its identity.
 
-use super::wire::{EnrolmentOutcome, EnrolmentRequest, EnrolmentResponse};
+use super::link::ask_at;
+use super::wire::GetAddresses;
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::config::Config;
 use crate::directory::book::AddressBook;
 use crate::directory::stored::StoredMembers;
 use quorate_model::{ClusterId, NodeId};
-use quorate_transport::enrolment::{self, ClusterTrust};
-use quorate_transport::{Identity, decode, encode};
+use quorate_transport::Identity;
+use quorate_transport::enrolment::ClusterTrust;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,13 +29,10 @@ pub async fn ask(config: &Config, identity: Arc<Identity>) -> Standing {
         stored.cluster.as_deref().and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(ClusterId);
     let Some(cluster) = config.cluster_id().or(of_disk) else { return Standing::Unchallenged };
     let (known, trust) = (stored.of(Some(cluster)).book, ClusterTrust::Member(identity));
-    let request = encode(&EnrolmentRequest::Addresses { cluster });
     let call = async |address: &str| -> Option<(NodeId, AddressBook)> {
         let to = address::resolve(address, config.listen.peer.ip()).await.ok()?;
-        let reply = enrolment::call(to, &trust, &request, DEADLINE).await.ok()?;
-        let EnrolmentResponse::Book(book) = decode::<EnrolmentOutcome>(&reply.body).ok()?.ok()? else {
-            return None;
-        };
+        let reply = ask_at(to, &trust, GetAddresses { cluster }, DEADLINE).await.ok()?;
+        let book = reply.outcome.ok()?;
         (!known.removed.contains(&reply.node)).then_some((reply.node, book))
     };
     let seeds = config.seeds.iter().filter_map(|seed| HostPort::parse(seed, DEFAULT_PEER_PORT).ok());

@@ -4,42 +4,45 @@ use crate::directory::book::{AddressBook, Announcement};
 use crate::token::TokenSecret;
 use quorate_model::{ClusterId, NodeId, NodeRecord};
 use quorate_ring::port_check::PortCheckNonce;
+use quorate_transport::CommonRefusal;
 use quorate_transport::authority::SigningRequest;
 use serde::{Deserialize, Serialize};
 
-#[derive(Serialize, Deserialize)]
-pub enum EnrolmentRequest {
-    /// From a node, even if its certificate has expired: here I am, where are the others?
-    Greet { cluster: Option<ClusterId>, own: Announcement },
-    /// From a node, even if its certificate has expired: the same key and names with a new date, and `host` too.
-    Renew { lifetime_s: u64, host: Option<String> },
-    /// From a node: whether the receiver has the authority's key.
-    CanSign,
-    /// From a node that is to keep the authority's key.
-    AuthorityKey,
-    /// From the node that has admitted another.
-    SignJoining(SigningRequest),
-    /// From a machine with a token.
-    Join { secret: TokenSecret, public_key: Vec<u8>, step: JoinStep },
-    /// From a node: a certificate for this other key, with the node's hosts, to show to clients. Since 0.7.
-    SignForClients { public_key: Vec<u8> },
-    /// From a node that has not announced itself yet: where are all nodes, this one included? Since 0.9.
-    Addresses { cluster: ClusterId },
+quorate_transport::requests! {
+    #[derive(Serialize, Deserialize)]
+    pub enum EnrolmentRequest -> EnrolmentResponse, handled as IncomingEnrolment {
+        /// From a node, even if its certificate has expired: here I am, where are the others?
+        Greet { cluster: Option<ClusterId>, own: Announcement } as GreetNode -> AddressBook => Book,
+        /// From a node, even if its certificate has expired: the same key and names with a new date, and `host` too.
+        Renew { lifetime_s: u64, host: Option<String> } as RenewCertificate -> String => Pem,
+        /// From a node: whether the receiver has the authority's key.
+        CanSign as CanSign -> bool => CanSign,
+        /// From a node that is to keep the authority's key.
+        AuthorityKey as GetAuthorityKey -> String => Pem,
+        /// From the node that has admitted another.
+        SignJoining(request: SigningRequest) as SignJoining -> String => Pem,
+        /// From a machine with a token.
+        Join { secret: TokenSecret, public_key: Vec<u8>, step: JoinStep }
+            as JoinCall -> EnrolmentResponse => _,
+        /// From a node: a certificate for this other key, with the node's hosts, to show to clients. Since 0.7.
+        SignForClients { public_key: Vec<u8> } as SignForClients -> String => Pem,
+        /// From a node that has not announced itself yet: where are all nodes, this one included? Since 0.9.
+        Addresses { cluster: ClusterId } as GetAddresses -> AddressBook => Book,
+    }
 }
 
-#[derive(Serialize, Deserialize)]
-pub enum JoinStep {
-    /// Changes nothing.
-    Inspect,
-    /// Changes nothing. The receiver sends the nonce to the address by TCP and UDP, and waits for it at its ring.
-    CheckPorts {
-        address: String,
-        nonce: PortCheckNonce,
-    },
-    Admit {
-        record: Box<NodeRecord>,
-        replaces: Option<NodeId>,
-    },
+quorate_transport::requests! {
+    #[derive(Clone, Serialize, Deserialize)]
+    pub enum JoinStep -> EnrolmentResponse, handled as IncomingJoin {
+        /// Changes nothing.
+        Inspect as InspectCluster -> ClusterOutline => Cluster,
+        /// Changes nothing. The receiver sends the nonce to the address by TCP and UDP, and waits for it at its ring.
+        CheckPorts { address: String, nonce: PortCheckNonce } as CheckJoinPorts -> (Option<String>, bool) => {
+            (tcp_error, udp_arrived) = Ports { tcp_error, udp_arrived },
+        },
+        Admit { record: Box<NodeRecord>, replaces: Option<NodeId> }
+            as AdmitMachine -> Box<Welcome> => Admitted,
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,6 +60,15 @@ pub enum EnrolmentResponse {
 }
 
 pub type EnrolmentOutcome = Result<EnrolmentResponse, EnrolmentRefusal>;
+
+/// Tells the caller that it was removed from the cluster.
+pub(super) struct NodeRemoved(pub NodeId);
+
+impl CommonRefusal<EnrolmentRequest> for NodeRemoved {
+    fn into_response(self) -> EnrolmentResponse {
+        EnrolmentResponse::Book(AddressBook { removed: [self.0].into(), ..AddressBook::default() })
+    }
+}
 
 /// What a joining machine checks itself against.
 #[derive(Serialize, Deserialize)]
