@@ -8,12 +8,12 @@
 
 use crate::gate::Gates;
 use crate::neighbours::ProxyPeers;
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{CancelBackend, CancelSession, ProxyRequest};
 use crate::session_handle::{BackendId, SessionHandle};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_tasks::spawn_once;
-use quorate_transport::{Service, encode};
+use quorate_transport::{Request, TypedCalls};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,8 @@ impl CancelRegistry {
         let (nodes, mut is_known) = (self.peers.nodes(), false);
         let others = nodes.into_iter().filter(|n| *n != self.peers.me() && node_part(*n) == head & NODE_MASK);
         for node in others {
-            is_known |= self.forward(node, &ProxyRequest::Cancel { pid, secret: secret.to_vec() }).await;
+            is_known |=
+                self.forward(node, CancelSession { pid, secret: secret.to_vec() }).await == Some(Ok(()));
         }
         is_known
     }
@@ -168,24 +169,25 @@ impl CancelRegistry {
                 let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
             }
         } else {
-            let question = ProxyRequest::CancelBackend {
-                database: backend.database,
-                pid: backend.pid,
-                secret: backend.secret,
-            };
+            let question =
+                CancelBackend { database: backend.database, pid: backend.pid, secret: backend.secret };
             match self.other_region.get().filter(|_| backend.node == NodeId::OTHER_REGION) {
-                Some(region) => drop(region.ask(question).await),
-                None => drop(self.forward(backend.node, &question).await),
+                Some(region) => drop(region.ask(question.into_message()).await),
+                None => _ = self.forward(backend.node, question).await,
             }
         }
     }
 
-    async fn forward(&self, node: NodeId, question: &ProxyRequest) -> bool {
-        let told = self.peers.call(node, Service::Proxy, encode(question), CALL_DEADLINE).await;
+    async fn forward<R: Request<Protocol = ProxyRequest>>(
+        &self,
+        node: NodeId,
+        question: R,
+    ) -> Option<R::Reply> {
+        let told = self.peers.ask(node, question, CALL_DEADLINE).await;
         if let Err(error) = &told {
             tracing::info!(%node, %error, "a cancel request was passed on without an answer");
         }
-        told.is_ok_and(|reply| matches!(ProxyResponse::parse(&reply), Ok(ProxyResponse::Done)))
+        told.ok()
     }
 }
 

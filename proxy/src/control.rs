@@ -1,6 +1,9 @@
 //! What the admin port can do with the sessions of all nodes, and with those of this one.
 
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{
+    CountMovable, DropConsumerSlot, EndSessions, IsFrozen, ListBackends, ListDetached, ListGrantedSessions,
+    ListSessions, ProxyRequest, ProxyResponse, TerminateBackends,
+};
 use crate::session::context::ProxyContext;
 use crate::session::tickets::{GrantOwnerCheck, LOGIN_LIFE, TICKET_LIFE};
 use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter, SessionGrant};
@@ -10,6 +13,7 @@ use futures::future::BoxFuture;
 use quorate_clock::unix_ms;
 use quorate_model::access::GrantRecord;
 use quorate_model::{DatabaseId, Feature, NodeId};
+use quorate_transport::Request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,9 +40,9 @@ pub struct SessionListing {
 impl SessionControl {
     pub async fn list(&self, filter: &SessionFilter) -> SessionListing {
         let mut listing = SessionListing::default();
-        let mut answers = self.ask_all(ProxyRequest::ListSessions(filter.clone()));
+        let mut answers = self.ask_all(ListSessions(filter.clone()));
         while let Some((node, answer)) = answers.next().await {
-            let Some(ProxyResponse::SessionList { count, mut sessions }) = answer else {
+            let Some((count, mut sessions)) = answer else {
                 listing.silent.push(node);
                 continue;
             };
@@ -49,13 +53,12 @@ impl SessionControl {
         let place = |session: &SessionFacts| session.backend.map(|(node, _)| (node, session.database));
         let primaries =
             BTreeSet::from_iter(listing.sessions.iter().filter_map(|(_, session, _)| place(session)));
-        let ask = |(node, database)| async move {
-            (database, self.ask(node, ProxyRequest::Backends { database }).await)
-        };
+        let ask =
+            |(node, database)| async move { (database, self.ask(node, ListBackends { database }).await) };
         let mut answers = futures::stream::iter(primaries).map(ask).buffer_unordered(CALLS_AT_ONCE);
         let mut backends = BTreeMap::new();
         while let Some((database, (node, answer))) = answers.next().await {
-            if let Some(ProxyResponse::Backends(found)) = answer {
+            if let Some(found) = answer {
                 backends.extend(
                     found.into_iter().map(|backend| ((database, Some((node, backend.pid))), backend)),
                 );
@@ -71,10 +74,10 @@ impl SessionControl {
     /// Returns how many sessions were told to end, and the nodes that did not answer.
     pub async fn kill(&self, filter: &SessionFilter) -> (u64, Vec<NodeId>) {
         let (mut killed, mut silent) = (0, Vec::new());
-        let mut answers = self.ask_all(ProxyRequest::KillSessions(filter.clone()));
+        let mut answers = self.ask_all(EndSessions(filter.clone()));
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                Some(ProxyResponse::Killed(count)) => killed += count,
+                Some(count) => killed += count,
                 _ => silent.push(node),
             }
         }
@@ -111,13 +114,13 @@ impl SessionControl {
             let mut calls = Vec::new();
             for ((node, database), pids) in by_primary {
                 let count = pids.len() as u64;
-                let request = ProxyRequest::TerminateBackends { database, pids };
+                let request = TerminateBackends { database, pids };
                 calls.push(async move { (count, self.ask(node, request).await) });
             }
             let mut answers = futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE);
             while let Some((count, (node, answer))) = answers.next().await {
                 match answer {
-                    Some(ProxyResponse::Done) => killed += count,
+                    Some(true) => killed += count,
                     _ if silent.contains(&node) => {}
                     _ => silent.push(node),
                 }
@@ -138,10 +141,10 @@ impl SessionControl {
             return found;
         }
         let nodes = Vec::from_iter(map.nodes.keys().copied().filter(|node| !silent.contains(node)));
-        let mut answers = self.ask_each(nodes, ProxyRequest::ListDetached(filter.clone()));
+        let mut answers = self.ask_each(nodes, ListDetached(filter.clone()));
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                Some(ProxyResponse::Detached { backends, is_complete }) if found.len() < MAX_ROWS => {
+                Some((backends, is_complete)) if found.len() < MAX_ROWS => {
                     found.extend(backends.into_iter().map(|(session, backend)| (node, session, backend)));
                     silent.extend((!is_complete).then_some(node));
                 }
@@ -153,9 +156,9 @@ impl SessionControl {
 
     /// The sessions of all nodes that could do without their backends, and the state of one that could not.
     pub async fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
-        let (mut answers, mut all) = (self.ask_all(ProxyRequest::Movable { database }), (0, None));
+        let (mut answers, mut all) = (self.ask_all(CountMovable { database }), (0, None));
         while let Some((_, answer)) = answers.next().await {
-            if let Some(ProxyResponse::Movable { count, pinned }) = answer {
+            if let Some((count, pinned)) = answer {
                 all = (all.0 + count, all.1.or(pinned));
             }
         }
@@ -187,7 +190,7 @@ impl SessionControl {
         node: NodeId,
         question: ProxyRequest,
     ) -> BoxFuture<'_, Result<ProxyResponse, String>> {
-        Box::pin(self.0.ask(node, question))
+        Box::pin(self.0.forward(node, question))
     }
 
     /// Likewise: makes it count against the database's limits until the result is dropped.
@@ -197,12 +200,19 @@ impl SessionControl {
         session
     }
 
+    /// Drops a consumer's slot at the primary on `node`. Returns false if there is no such slot.
+    pub fn drop_slot(
+        &self,
+        node: NodeId,
+        database: DatabaseId,
+        name: String,
+    ) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(self.0.ask(node, DropConsumerSlot { database, name }))
+    }
+
     /// Returns once the gate of that node gives no session a backend any more.
     pub async fn until_frozen(&self, node: NodeId, database: DatabaseId) {
-        while !matches!(
-            self.ask_gate(node, ProxyRequest::IsFrozen { database }).await,
-            Ok(ProxyResponse::Done)
-        ) {
+        while self.0.ask(node, IsFrozen { database }).await != Ok(true) {
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
     }
@@ -255,9 +265,9 @@ impl SessionControl {
     /// The grants of the sessions of all nodes that answer, by the sessions' ids.
     pub async fn granted_sessions(&self) -> BTreeMap<u64, SessionGrant> {
         let mut all = BTreeMap::new();
-        let mut answers = self.ask_all(ProxyRequest::GrantedSessions);
+        let mut answers = self.ask_all(ListGrantedSessions);
         while let Some((_, answer)) = answers.next().await {
-            if let Some(ProxyResponse::GrantedSessions(sessions)) = answer {
+            if let Some(sessions) = answer {
                 all.extend(sessions);
             }
         }
@@ -308,23 +318,27 @@ impl SessionControl {
         self.0.paused.lock().clone()
     }
 
-    async fn ask(&self, node: NodeId, question: ProxyRequest) -> (NodeId, Option<ProxyResponse>) {
+    async fn ask<R: Request<Protocol = ProxyRequest>>(
+        &self,
+        node: NodeId,
+        question: R,
+    ) -> (NodeId, Option<R::Reply>) {
         (node, tokio::time::timeout(DEADLINE, self.0.ask(node, question)).await.ok().and_then(Result::ok))
     }
 
-    fn ask_all(
+    fn ask_all<R: Request<Protocol = ProxyRequest>>(
         &self,
-        question: ProxyRequest,
-    ) -> futures::stream::BoxStream<'_, (NodeId, Option<ProxyResponse>)> {
+        question: R,
+    ) -> futures::stream::BoxStream<'_, (NodeId, Option<R::Reply>)> {
         let nodes = Vec::from_iter(self.0.map.borrow().nodes.keys().copied());
         self.ask_each(nodes, question)
     }
 
-    fn ask_each(
+    fn ask_each<R: Request<Protocol = ProxyRequest>>(
         &self,
         nodes: Vec<NodeId>,
-        question: ProxyRequest,
-    ) -> futures::stream::BoxStream<'_, (NodeId, Option<ProxyResponse>)> {
+        question: R,
+    ) -> futures::stream::BoxStream<'_, (NodeId, Option<R::Reply>)> {
         futures::stream::iter(nodes)
             .map(move |node| self.ask(node, question.clone()))
             .buffer_unordered(CALLS_AT_ONCE)

@@ -29,6 +29,7 @@ mod entry;
 #[path = "../fuzz/src/properties/mod.rs"]
 mod fuzzed;
 mod gate;
+mod gate_answers;
 mod known_catalog;
 mod listener;
 mod neighbours;

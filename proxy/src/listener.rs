@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
 use quorate_tasks::{NextRun, Task, TaskError, begin_run};
 use quorate_throttle::SessionLimiter;
-use quorate_transport::{Peers, Service, StreamKind};
+use quorate_transport::{Peers, StreamKind, TypedCalls};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::SocketAddr;
@@ -167,7 +167,7 @@ pub fn build_context(
         stop,
     );
     let service = ProxyService { gates, cancels, shared: Arc::downgrade(&shared) };
-    peers.register(Service::Proxy, Arc::new(service));
+    peers.serve_requests(service);
     shared
 }
 

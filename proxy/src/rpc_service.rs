@@ -1,15 +1,13 @@
 //! Serves the requests of other nodes' proxies.
 
 use crate::cancel::CancelRegistry;
-use crate::config::CALL_DEADLINE;
 use crate::gate::Gates;
-use crate::rpc::{ProxyRequest, ProxyResponse, answer};
+use crate::gate_answers::answer;
+use crate::rpc::{GateNotOpen, IncomingProxy, ProxyRequest};
 use crate::session::context::ProxyContext;
 use async_trait::async_trait;
-use bytes::Bytes;
 use quorate_model::NodeId;
-use quorate_tasks::spawn_once;
-use quorate_transport::{Handler, RpcError, decode, encode};
+use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::{Arc, Weak};
 
 pub struct ProxyService {
@@ -20,41 +18,28 @@ pub struct ProxyService {
 }
 
 #[async_trait]
-impl Handler for ProxyService {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        let question: ProxyRequest = decode(&body)?;
+impl RequestHandler for ProxyService {
+    type Protocol = ProxyRequest;
+
+    async fn handle(&self, from: NodeId, request: ProxyRequest) -> Result<Replied<ProxyRequest>, RpcError> {
         // A hung instance must not keep all the places that other tenants' calls need.
-        let gate = question.gate().and_then(|database| self.gates.find(database));
+        let gate = request.gate().and_then(|database| self.gates.find(database));
         let Ok(_place) = gate.as_ref().map(|gate| gate.calls.try_acquire()).transpose() else {
-            return Ok(encode(&ProxyResponse::NotOpen(
+            return Ok(Replied::refusal(GateNotOpen(
                 "the server has too many questions to answer".to_owned(),
             )));
         };
-        let reply = match question {
-            ProxyRequest::Cancel { pid, secret } => match self.cancels.cancel_here(pid, &secret).await {
-                true => ProxyResponse::Done,
-                false => ProxyResponse::NotOpen("no session has this key".to_owned()),
-            },
-            ProxyRequest::CancelBackend { database, pid, secret } => {
-                if let Some(gate) = self.gates.find(database) {
-                    // It may be held for a minute, and goes on without this call's place.
-                    let cancelling =
-                        spawn_once("proxy.cancel", async move { gate.cancel(pid, secret).await });
-                    let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
+        Ok(match (request.into_incoming(), self.shared.upgrade()) {
+            (IncomingProxy::Cancel { pid, secret, reply }, _) => {
+                match self.cancels.cancel_here(pid, &secret).await {
+                    true => reply.with(Ok(())),
+                    false => reply.with(Err("no session has this key".to_owned())),
                 }
-                ProxyResponse::Done
             }
-            ProxyRequest::Reconnect { database } => {
-                if let Some(shared) = self.shared.upgrade() {
-                    shared.reconnect_here(database);
-                }
-                ProxyResponse::Done
+            (request, Some(shared)) => shared.answer(from, request).await,
+            (request, None) => {
+                answer(&self.gates, request).await.unwrap_or_else(|why| Replied::refusal(GateNotOpen(why)))
             }
-            question => match self.shared.upgrade() {
-                Some(shared) => shared.answer(from, question).await,
-                None => answer(&self.gates, question).await,
-            },
-        };
-        Ok(encode(&reply))
+        })
     }
 }

@@ -4,12 +4,16 @@
 use super::context::ProxyContext;
 use super::registry::MAX_LISTED;
 use crate::gate::Gate;
-use crate::rpc::{ProxyRequest, ProxyResponse, answer, local_sessions};
-use crate::session_facts::SessionFilter;
+use crate::gate::queries::RoleRecord;
+use crate::gate_answers::{answer, read_role};
+use crate::rpc::{
+    AdmitToServer, CountSessions, CountSessionsOfAll, GateNotOpen, IncomingProxy, ProxyRequest, RoleLookup,
+};
+use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
 use futures::StreamExt;
-use quorate_model::{NodeId, Term};
+use quorate_model::{DatabaseId, NodeId, Term};
 use quorate_throttle::{Level, Resource, Verdict};
-use quorate_transport::{Service, encode};
+use quorate_transport::{Replied, Request, TypedCalls};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -20,32 +24,34 @@ const LISTING_DEADLINE: Duration = Duration::from_millis(1_500);
 const LISTINGS_AT_ONCE: usize = 16;
 
 impl ProxyContext {
-    pub async fn answer(&self, from: NodeId, question: ProxyRequest) -> ProxyResponse {
-        match &question {
-            &(ProxyRequest::Login { database, session, .. } | ProxyRequest::Admit { database, session }) => {
-                if let Some(gate) = self.gates.find(database) {
-                    // A gate that opens a moment later must not let it pass uncounted.
-                    if let Err(why) = gate.passing() {
-                        return ProxyResponse::NotOpen(why.to_string());
-                    }
-                    let admitted = async {
-                        let ask = |nodes| self.sessions_on(nodes, ProxyRequest::Sessions { database });
-                        gate.admit_login((from, session), ask).await?;
-                        self.admit_to_budget(&gate, (from, session)).await
-                    };
-                    if let Err(verdict) = admitted.await {
-                        return ProxyResponse::Throttled(verdict);
-                    }
+    pub async fn answer(&self, from: NodeId, request: IncomingProxy) -> Replied<ProxyRequest> {
+        self.try_answer(from, request).await.unwrap_or_else(|why| Replied::refusal(GateNotOpen(why)))
+    }
+
+    async fn try_answer(
+        &self,
+        from: NodeId,
+        request: IncomingProxy,
+    ) -> Result<Replied<ProxyRequest>, String> {
+        Ok(match request {
+            IncomingProxy::Role { database, role, name, reply } => {
+                reply.with(RoleLookup::Found(self.checked_role(database, &role, &name).await?))
+            }
+            IncomingProxy::Login { database, role, name, session, reply } => {
+                match self.admit_login(database, (from, session)).await? {
+                    Ok(()) => reply.with(Ok(self.checked_role(database, &role, &name).await?)),
+                    Err(verdict) => reply.with(Err(verdict)),
                 }
             }
-            &ProxyRequest::AdmitToServer { database, session, budget } => {
-                let Some(gate) = self.gates.find(database).filter(|gate| gate.passing().is_ok()) else {
-                    return ProxyResponse::NotOpen("the gate is not open".to_owned());
-                };
-                let counted = self.count_for_server(&gate, session, (budget, false)).await;
-                return counted.map_or_else(ProxyResponse::BudgetFull, |()| ProxyResponse::Done);
+            IncomingProxy::Admit { database, session, reply } => {
+                reply.with(self.admit_login(database, (from, session)).await?)
             }
-            &ProxyRequest::Movable { database } => {
+            IncomingProxy::AdmitToServer { database, session, budget, reply } => {
+                let gate = self.gates.find(database).filter(|gate| gate.passing().is_ok());
+                let gate = gate.ok_or("the gate is not open")?;
+                reply.with(self.count_for_server(&gate, session, (budget, false)).await)
+            }
+            IncomingProxy::Movable { database, reply } => {
                 let (count, pinned) = self.sessions.movable(database);
                 let pooled = self
                     .pools
@@ -53,43 +59,75 @@ impl ProxyContext {
                     .into_iter()
                     .find(|pool| pool.database == database)
                     .map_or(0, |pool| pool.idle);
-                return ProxyResponse::Movable { count: count + pooled as u32, pinned };
+                reply.with((count + pooled as u32, pinned))
             }
-            &ProxyRequest::ListenerLeft { database, .. } => {
-                // A replica that wakes may have no gate yet.
-                let map = self.map.borrow();
-                if map
-                    .databases
-                    .get(&database)
-                    .is_some_and(|of| !of.is_asleep() && of.replicas_on(self.config.node).next().is_some())
-                {
-                    self.gates.gate(database);
+            IncomingProxy::Reconnect { database, reply } => {
+                self.reconnect_here(database);
+                reply.with(())
+            }
+            IncomingProxy::ListSessions { filter, reply } => reply.with(self.sessions.list(&filter)),
+            IncomingProxy::ListDetached { filter, reply } => {
+                reply.with(Box::pin(self.list_detached(&filter)).await)
+            }
+            IncomingProxy::KillSessions { filter, reply } => reply.with(self.sessions.kill(&filter)),
+            IncomingProxy::GrantedSessions { reply } => reply.with(self.tickets.sessions()),
+            request => {
+                if let IncomingProxy::ListenerLeft { database, .. } = request {
+                    self.ensure_gate(database);
                 }
+                answer(&self.gates, request).await?
             }
-            ProxyRequest::ListSessions(filter) => {
-                let (count, sessions) = self.sessions.list(filter);
-                return ProxyResponse::SessionList { count, sessions };
-            }
-            ProxyRequest::ListDetached(filter) => return Box::pin(self.list_detached(filter)).await,
-            ProxyRequest::KillSessions(filter) => return ProxyResponse::Killed(self.sessions.kill(filter)),
-            ProxyRequest::GrantedSessions => return ProxyResponse::GrantedSessions(self.tickets.sessions()),
-            _ => {}
-        }
-        let (ProxyRequest::Role { database, role, .. } | ProxyRequest::Login { database, role, .. }) =
-            &question
-        else {
-            return answer(&self.gates, question).await;
-        };
-        match (answer(&self.gates, question.clone()).await, self.server_agent.get()) {
-            (ProxyResponse::Role(Some(record)), Some(agent)) => {
-                let checked = agent.check_login(*database, role, record).await;
-                checked.map_or_else(ProxyResponse::NotOpen, ProxyResponse::Role)
-            }
-            (reply, _) => reply,
+        })
+    }
+
+    /// A replica that wakes may have no gate yet.
+    fn ensure_gate(&self, database: DatabaseId) {
+        let map = self.map.borrow();
+        if map
+            .databases
+            .get(&database)
+            .is_some_and(|of| !of.is_asleep() && of.replicas_on(self.config.node).next().is_some())
+        {
+            self.gates.gate(database);
         }
     }
 
-    async fn list_detached(&self, filter: &SessionFilter) -> ProxyResponse {
+    /// The outer error says why the gate is not open.
+    async fn admit_login(
+        &self,
+        database: DatabaseId,
+        session: (NodeId, u64),
+    ) -> Result<Result<(), Verdict>, String> {
+        let gate = self.gates.find(database).ok_or("there is no replica of this database here")?;
+        // A gate that opens a moment later must not let the login pass uncounted.
+        gate.passing().map_err(|why| why.to_string())?;
+        let admitting = async {
+            let ask = |nodes| self.sessions_on(nodes, vec![database], CountSessions { database });
+            gate.admit_login(session, ask).await?;
+            self.admit_to_budget(&gate, session).await
+        };
+        let admitted = admitting.await;
+        if admitted.is_ok() {
+            // The gate may have closed during the census.
+            gate.passing().map_err(|why| why.to_string())?;
+        }
+        Ok(admitted)
+    }
+
+    async fn checked_role(
+        &self,
+        database: DatabaseId,
+        role: &str,
+        name: &str,
+    ) -> Result<Option<RoleRecord>, String> {
+        match (read_role(&self.gates, database, role, name).await?, self.server_agent.get()) {
+            (Some(record), Some(agent)) => agent.check_login(database, role, record).await,
+            (record, _) => Ok(record),
+        }
+    }
+
+    /// Also returns whether every primary has answered.
+    async fn list_detached(&self, filter: &SessionFilter) -> (Vec<(SessionFacts, BackendFacts)>, bool) {
         let map = self.map.borrow().clone();
         let mut listings = Vec::new();
         for gate in self.gates.all() {
@@ -110,7 +148,7 @@ impl ProxyContext {
             missing -= 1;
             backends.extend(found.into_iter().filter(|(session, _)| filter.matches(session)));
         }
-        ProxyResponse::Detached { backends, is_complete: missing == 0 }
+        (backends, missing == 0)
     }
 
     /// The gate of a server's oldest database with a primary counts for it. While that does not answer, each gate counts by itself, so
@@ -123,13 +161,8 @@ impl ProxyContext {
         let mut counted = None;
         if let Some((database, node)) = oldest.and_then(|oldest| Some((oldest.id, oldest.primary_node()?))) {
             if node != self.config.node {
-                let question = encode(&ProxyRequest::AdmitToServer { database, session, budget });
-                let reply = self.peers.call(node, Service::Proxy, question, 3 * CENSUS_DEADLINE).await;
-                counted = match reply.ok().and_then(|reply| ProxyResponse::parse(&reply).ok()) {
-                    Some(ProxyResponse::Done) => Some(Ok(())),
-                    Some(ProxyResponse::BudgetFull(count)) => Some(Err(count)),
-                    _ => None,
-                };
+                let question = AdmitToServer { database, session, budget };
+                counted = self.peers.ask(node, question, 3 * CENSUS_DEADLINE).await.ok();
             } else if let Some(counter) = self.gates.find(database) {
                 counted = Some(self.count_for_server(&counter, session, (budget, false)).await);
             }
@@ -159,7 +192,8 @@ impl ProxyContext {
             let server = map.databases.get(&gate.database()).map(|database| database.server);
             let all =
                 server.into_iter().flat_map(|server| map.databases_of(server)).map(|database| database.id);
-            self.sessions_on(nodes, ProxyRequest::SessionsOfAll(all.collect()))
+            let all = Vec::from_iter(all);
+            self.sessions_on(nodes, all.clone(), CountSessionsOfAll(all))
         };
         gate.admit_to_server(session, budget, ask).await.map_err(|(count, _)| count)
     }
@@ -167,20 +201,18 @@ impl ProxyContext {
     async fn sessions_on(
         &self,
         nodes: Option<BTreeSet<NodeId>>,
-        question: ProxyRequest,
+        databases: Vec<DatabaseId>,
+        question: impl Request<Protocol = ProxyRequest, Reply = Vec<(u64, bool)>>,
     ) -> Vec<(NodeId, Vec<(u64, bool)>)> {
-        let nodes =
+        let mut nodes =
             nodes.unwrap_or_else(|| self.peers.nodes().into_iter().chain([self.config.node]).collect());
-        let question = &question;
-        let asking = nodes.into_iter().map(|node| async move {
-            if node == self.config.node {
-                return Some((node, local_sessions(&self.gates, question)?));
-            }
-            let reply =
-                self.peers.call(node, Service::Proxy, encode(question), CENSUS_DEADLINE).await.ok()?;
-            let ProxyResponse::Sessions(sessions) = ProxyResponse::parse(&reply).ok()? else { return None };
-            Some((node, sessions))
-        });
-        futures::future::join_all(asking).await.into_iter().flatten().collect()
+        let mut found = Vec::new();
+        if nodes.remove(&self.config.node) {
+            let here = databases.into_iter().flat_map(|database| self.gates.sessions.of(database));
+            found.push((self.config.node, here.collect()));
+        }
+        let replies = self.peers.ask_all(nodes, question, CENSUS_DEADLINE).await;
+        found.extend(replies.into_iter().filter_map(|(node, reply)| Some((node, reply.ok()?))));
+        found
     }
 }

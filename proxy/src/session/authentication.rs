@@ -12,7 +12,7 @@ use crate::gate::queries::RoleRecord;
 use crate::protocol::replication_command::physical_refusal;
 use crate::relay::Relay;
 use crate::route::{RouteError, TEMPLATE_DATABASE, Target, route, server_of_host};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{GetRole, RoleLookup, WakeForLogin};
 use crate::scram::ScramVerifier;
 use crate::session_facts::SessionGrant;
 use quorate_model::roles::PASSWORD;
@@ -409,12 +409,6 @@ fn check_server(
     })
 }
 
-enum RoleLookup {
-    Found(Option<RoleRecord>),
-    /// The database sleeps, and only a client that has proved its password may wake it.
-    Asleep,
-}
-
 /// Fetches the role from the primary. Few of a database's logins do so at a time, so that thousands that wait for a hung
 /// one cost the nodes no more than a few.
 async fn role(shared: &ProxyContext, target: &Target, may_wake: bool) -> Result<RoleLookup, SqlError> {
@@ -445,22 +439,18 @@ async fn role_at_primary(
     let is_new = |map: &PartitionMap| map.has_flag(target.database, &IS_NEW);
     // A wake tells whether the database has its server's roles.
     if follow.primary().await?.node == NodeId::OTHER_REGION && may_wake {
-        let _ = shared.ask(NodeId::OTHER_REGION, ProxyRequest::Wake { database: target.database }).await;
+        let _ = shared.ask(NodeId::OTHER_REGION, WakeForLogin { database: target.database }).await;
     }
     if is_new(&shared.map.borrow()) {
         let mut map = shared.map.clone();
         // The admin login can come in without the others.
         let _ = timeout(NEW_DATABASE_WAIT, map.wait_for(|map| !is_new(map))).await.is_ok();
     }
-    let question = ProxyRequest::Role {
-        database: target.database,
-        role: target.user.clone(),
-        name: target.name.clone(),
-    };
-    let read = |reply| match reply {
-        ProxyResponse::Role(record) => Some(RoleLookup::Found(record)),
-        ProxyResponse::Asleep if !may_wake => Some(RoleLookup::Asleep),
-        _ => None,
+    let question =
+        GetRole { database: target.database, role: target.user.clone(), name: target.name.clone() };
+    let read = |found| match found {
+        RoleLookup::Asleep if may_wake => None,
+        found => Some(found),
     };
     follow.ask(|_| question.clone(), read).await
 }

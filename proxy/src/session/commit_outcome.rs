@@ -7,7 +7,7 @@ use crate::gate::queries::XactStatus;
 use crate::protocol::requests::Committing;
 use crate::protocol::session_state::PERHAPS;
 use crate::route::{Primary, Target};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::GetXactStatus;
 use metrics::counter;
 use quorate_model::SqlError;
 use std::fmt::Display;
@@ -38,26 +38,23 @@ impl ProxyContext {
                 Err(error) => return unknown(error),
             };
             let (database, since) = (target.database, from.entered);
-            let question = ProxyRequest::XactStatus { database, epoch: primary.epoch, since, id };
+            let question = GetXactStatus { database, epoch: primary.epoch, since, id };
             let reply = tokio::select! {
                 reply = self.ask(primary.node, question) => reply,
                 () = follow.moved(primary) => Err("the primary moved".to_owned()),
             };
             let why = match reply {
-                Ok(ProxyResponse::XactStatus(XactStatus::Committed | XactStatus::CommittedHere)) => {
+                Ok(XactStatus::Committed | XactStatus::CommittedHere) => {
                     return Resolution::Committed;
                 }
-                Ok(ProxyResponse::XactStatus(XactStatus::Aborted)) => return Resolution::Aborted,
-                Ok(ProxyResponse::XactStatus(XactStatus::Unknown)) => {
+                Ok(XactStatus::Aborted) => return Resolution::Aborted,
+                Ok(XactStatus::Unknown) => {
                     return Resolution::Unknown(
                         "The primary does not know the transaction any more".to_owned(),
                     );
                 }
-                Ok(ProxyResponse::XactStatus(XactStatus::InProgress)) => {
-                    "the transaction has not ended".to_owned()
-                }
-                Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
-                Ok(_) => "the primary's node gave no answer".to_owned(),
+                Ok(XactStatus::InProgress) => "the transaction has not ended".to_owned(),
+                Err(why) => why,
             };
             if let Err(error) = follow.again(why).await {
                 return unknown(error);

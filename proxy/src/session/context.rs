@@ -10,7 +10,7 @@ use crate::neighbours::ProxyPeers;
 use crate::pipe::buffer::BUFFER_BYTES;
 use crate::pool::Pools;
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{ProxyRequest, ProxyResponse, ReplaceConnections, read_gate_reply};
 use crate::server_agent::ServerAgent;
 use crate::session_audit::SessionAudit;
 use crate::session_facts::{SessionFacts, SessionGrant};
@@ -21,7 +21,7 @@ use quorate_audit::AuditTrail;
 use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, SessionLimiter};
 use quorate_transport::places::{Party, Place, Places};
-use quorate_transport::{Service, encode};
+use quorate_transport::{Protocol, Request, TypedCalls};
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
@@ -165,16 +165,24 @@ impl ProxyContext {
     }
 
     /// Asks the gate of a primary, on this node or another one. The error says why there is no answer.
-    pub async fn ask(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
+    pub async fn ask<R: Request<Protocol = ProxyRequest>>(
+        &self,
+        node: NodeId,
+        question: R,
+    ) -> Result<R::Reply, String> {
+        read_gate_reply::<R>(self.forward(node, question.into_message()).await?)
+    }
+
+    /// [`ProxyContext::ask`] with the messages in their wire form.
+    pub async fn forward(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
         if node == self.config.node {
-            return Ok(self.answer(node, question).await);
+            return Ok(self.answer(node, question.into_incoming()).await.into_response());
         }
         if node == NodeId::OTHER_REGION {
             return self.other_region()?.ask(question).await;
         }
-        let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
-        let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;
-        ProxyResponse::parse(&answer).map_err(|fault| fault.to_string())
+        let answer = self.peers.forward(node, question, CALL_DEADLINE).await;
+        answer.map_err(|_| "the primary's node cannot be reached".to_owned())
     }
 
     /// Records the start of a session that has logged in by this grant.
@@ -197,15 +205,10 @@ impl ProxyContext {
     /// transaction. Returns the nodes that did not confirm.
     pub async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId> {
         self.reconnect_here(database);
-        let others = self.peers.nodes().into_iter().filter(|node| *node != self.config.node);
-        let asking = others.map(|node| async move {
-            let question = encode(&ProxyRequest::Reconnect { database });
-            let answer = self.peers.call(node, Service::Proxy, question, CALL_DEADLINE).await;
-            let done =
-                answer.is_ok_and(|answer| matches!(ProxyResponse::parse(&answer), Ok(ProxyResponse::Done)));
-            (!done).then_some(node)
-        });
-        futures::future::join_all(asking).await.into_iter().flatten().collect()
+        let mut others = self.peers.nodes();
+        others.retain(|node| *node != self.config.node);
+        let replies = self.peers.ask_all(others, ReplaceConnections { database }, CALL_DEADLINE).await;
+        replies.into_iter().filter_map(|(node, reply)| reply.is_err().then_some(node)).collect()
     }
 
     /// The same on this node.

@@ -4,10 +4,11 @@ use super::{ClientSession, Flow};
 use crate::codec::gate_message::StreamEnd;
 use crate::pool::PoolReply;
 use crate::route::is_asleep;
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{ListenerIsBack, ListenerLeft, ProxyRequest};
 use quorate_model::settings::MISSED_NOTIFICATIONS;
 use quorate_model::{Epoch, NodeId, SettingOwner, SqlError};
 use quorate_tasks::spawn_once;
+use quorate_transport::Request;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -44,10 +45,7 @@ impl ClientSession {
             slept_in: None,
         });
         if is_announced {
-            self.tell_copies(
-                ProxyRequest::ListenerLeft { database: self.target.database, listener: self._entry.id },
-                None,
-            );
+            self.tell_copies(ListenerLeft { database: self.target.database, listener: self._entry.id }, None);
         }
         is_announced
     }
@@ -98,13 +96,13 @@ impl ClientSession {
         }
         // The gates that knew of it are gone.
         if self.is_announced() && !is_asleep(&shared.map.borrow(), database) {
-            self.tell_copies(ProxyRequest::ListenerLeft { database, listener: self._entry.id }, None);
+            self.tell_copies(ListenerLeft { database, listener: self._entry.id }, None);
         }
         self.signal_self()
     }
 
     /// Does not wait, since a node may be down.
-    fn tell_copies(&self, news: ProxyRequest, but: Option<NodeId>) {
+    fn tell_copies(&self, news: impl Request<Protocol = ProxyRequest>, but: Option<NodeId>) {
         let map = self.shared.map.borrow();
         let replicas = map
             .databases
@@ -120,8 +118,7 @@ impl ClientSession {
     /// Called when the session ends, so that nobody waits for it.
     pub(super) fn withdraw_announcement(&self) {
         if self.is_announced() {
-            let news =
-                ProxyRequest::ListenerIsBack { database: self.target.database, listener: self._entry.id };
+            let news = ListenerIsBack { database: self.target.database, listener: self._entry.id };
             self.tell_copies(news, None);
         }
     }
@@ -135,10 +132,9 @@ impl ClientSession {
         let has_all =
             has_all && slept_in.is_none_or(|term| term.next_primary().same_term(self.primary.entered));
         if is_announced {
-            let news =
-                ProxyRequest::ListenerIsBack { database: self.target.database, listener: self._entry.id };
+            let news = ListenerIsBack { database: self.target.database, listener: self._entry.id };
             self.tell_copies(news.clone(), Some(self.primary.node));
-            if matches!(self.shared.ask(self.primary.node, news).await, Ok(ProxyResponse::Done)) && has_all {
+            if self.shared.ask(self.primary.node, news).await == Ok(true) && has_all {
                 return Flow::Continue;
             }
         }

@@ -22,7 +22,7 @@ use crate::protocol::settings::{SessionSettings, of_startup};
 use crate::protocol::statement_names::StatementNames;
 use crate::relay::{Relay, RelaySide};
 use crate::route::{TEMPLATE_DATABASE, Target, locate_primary};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::AdmitLogin;
 use crate::session_facts::{SESSION_IDS, SessionFacts};
 use crate::session_handle::SessionHandle;
 use crate::sql::guard::weakens_by_parameter;
@@ -314,11 +314,7 @@ async fn count_at_gate(
     target: &Target,
     session: u64,
 ) -> Result<Option<Verdict>, SqlError> {
-    let question = |_| ProxyRequest::Admit { database: target.database, session };
-    let read = |reply| match reply {
-        ProxyResponse::Throttled(verdict) => Some(Some(verdict)),
-        ProxyResponse::Done | ProxyResponse::Role(_) => Some(None),
-        _ => None,
-    };
+    let question = |_| AdmitLogin { database: target.database, session };
+    let read = |admitted: Result<(), Verdict>| Some(admitted.err());
     PrimaryWatcher::new(shared, target, Instant::now() + shared.config.hold).ask(question, read).await
 }

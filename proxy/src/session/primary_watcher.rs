@@ -3,9 +3,10 @@
 use super::context::{ProxyContext, WaitPermit, WaitQueueFull};
 use crate::config::RETRY_PAUSE;
 use crate::route::{Primary, PrimaryLocation, Target, is_asleep, locate_primary, phase_of};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{ProxyRequest, read_gate_reply};
 use crate::session_handle::SessionHandle;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId, SqlError};
+use quorate_transport::Request;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -90,17 +91,17 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     /// Asks the primary's node, wherever that is, until `read` takes the reply.
-    pub async fn ask<T>(
+    pub async fn ask<R: Request<Protocol = ProxyRequest>, T>(
         &mut self,
-        question: impl Fn(NodeId) -> ProxyRequest,
-        read: impl Fn(ProxyResponse) -> Option<T>,
+        question: impl Fn(NodeId) -> R,
+        read: impl Fn(R::Reply) -> Option<T>,
     ) -> Result<T, SqlError> {
         loop {
             let primary = self.primary().await?;
             let before =
                 PrimaryLocation::At { node: primary.node, replica: primary.replica, epoch: primary.epoch };
             let reply = tokio::select! {
-                reply = self.shared.ask(primary.node, question(primary.node)) => reply,
+                reply = self.shared.forward(primary.node, question(primary.node).into_message()) => reply,
                 () = self.moved(primary) => Err("the primary moved".to_owned()),
             };
             let why = match reply {
@@ -113,10 +114,10 @@ impl<'a> PrimaryWatcher<'a> {
                     self.why = why;
                     return Err(self.too_late());
                 }
-                Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
-                Ok(reply) => match read(reply) {
-                    Some(answer) => return Ok(answer),
-                    None => "the primary's node gave no answer".to_owned(),
+                reply => match reply.and_then(read_gate_reply::<R>).map(&read) {
+                    Ok(Some(answer)) => return Ok(answer),
+                    Err(why) => why,
+                    Ok(None) => "the primary's node gave no answer".to_owned(),
                 },
             };
             self.again(why).await?;

@@ -5,7 +5,7 @@ use super::commit_outcome::LOST_ANSWERS;
 use super::primary_watcher::PrimaryWatcher;
 use super::{ClientSession, Flow, aborted, cancelled};
 use crate::relay::LostReads;
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::WritesNothing;
 use metrics::counter;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -22,15 +22,11 @@ impl ClientSession {
             let _waits = slot.waiting();
             // Another node has read its catalog after the requests were sent.
             let former = self.primary.node;
-            let question = |node| ProxyRequest::WritesNothing {
-                database,
-                texts: texts.clone(),
-                is_past: node != former,
-            };
+            let question = |node| WritesNothing { database, texts: texts.clone(), is_past: node != former };
             let mut primary =
                 PrimaryWatcher::new(&self.shared, &self.target, Instant::now() + self.shared.config.hold);
             let reads = tokio::select! {
-                reads = primary.ask(question, |reply| Some(matches!(reply, ProxyResponse::Done))) => reads,
+                reads = primary.ask(question, Some) => reads,
                 () = self.relay.client_gone() => return Some(Flow::End),
                 () = self.shared.stop.cancelled() => return None,
             };
@@ -66,11 +62,8 @@ impl ClientSession {
         let Some((texts, primary)) = self.relay.pending_reads().zip(primary) else {
             return Flow::Continue;
         };
-        let answer = self
-            .shared
-            .ask(primary.node, ProxyRequest::WritesNothing { database, texts, is_past: false })
-            .await;
-        if !matches!(answer, Ok(ProxyResponse::Done)) {
+        let answer = self.shared.ask(primary.node, WritesNothing { database, texts, is_past: false }).await;
+        if answer != Ok(true) {
             return Flow::Continue;
         }
         self.relay.give_up_requests();

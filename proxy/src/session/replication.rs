@@ -6,7 +6,7 @@ use super::primary_watcher::PrimaryWatcher;
 use crate::relay::Relay;
 use crate::replication::{ConsumerRelay, ReplicationStart, primary_changed};
 use crate::route::Target;
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::MayStream;
 use crate::sql::server::{RewriteContext, rewrite};
 use quorate_model::SqlError;
 use quorate_model::slots::RESERVED_SENDERS;
@@ -27,20 +27,17 @@ pub async fn wait_for_slots(shared: &ProxyContext, target: &Target, until: Insta
             map.full_name(database)
         )));
     }
-    let read = |reply| match reply {
-        ProxyResponse::Done => Some(Ok(())),
-        ProxyResponse::No => {
+    let read = |has_room| match has_room {
+        true => Some(Ok(())),
+        false => {
             Some(Err(SqlError::too_many_connections("the database has too many replication connections")
                 .fatal()
                 .hint(format!(
                     "An operator can raise max_wal_senders, of which {RESERVED_SENDERS} are reserved."
                 ))))
         }
-        _ => None,
     };
-    PrimaryWatcher::new(shared, target, until)
-        .ask(|_| ProxyRequest::MayStream { database: target.database }, read)
-        .await?
+    PrimaryWatcher::new(shared, target, until).ask(|_| MayStream { database: target.database }, read).await?
 }
 
 /// `relay` has the backend, and the greeting for the client.

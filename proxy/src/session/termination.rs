@@ -9,7 +9,7 @@ use super::tickets::SUPERUSER;
 use super::{ClientSession, Flow};
 use crate::backend::abandoned::AbandonedBackend;
 use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, is_by_signal};
-use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::rpc::{StillServes, TerminateBackends};
 use crate::session_handle::{BackendId, SessionHandle};
 use quorate_model::{Feature, SqlError};
 use std::time::Duration;
@@ -46,8 +46,7 @@ impl ProxyContext {
         let Some(BackendId { node, database, pid, .. }) = slot.backend() else { return };
         let is_supported = self.map.borrow().supports(Feature::AccessControl);
         if is_supported {
-            let _ =
-                Box::pin(self.ask(node, ProxyRequest::TerminateBackends { database, pids: vec![pid] })).await;
+            let _ = Box::pin(self.ask(node, TerminateBackends { database, pids: vec![pid] })).await;
         }
     }
 }
@@ -63,11 +62,10 @@ impl ClientSession {
         if why != SIGNALLED_IN_COMMIT && !is_by_signal(&self.relay.backend_exit.withheld) {
             return false;
         }
-        let question =
-            ProxyRequest::StillServes { database: self.target.database, epoch: self.primary.entered };
+        let question = StillServes { database: self.target.database, epoch: self.primary.entered };
         let watcher = PrimaryWatcher::new(&self.shared, &self.target, Instant::now());
         tokio::select! {
-            reply = self.shared.ask(self.primary.node, question) => matches!(reply, Ok(ProxyResponse::Done)),
+            reply = self.shared.ask(self.primary.node, question) => reply.is_ok(),
             () = watcher.moved(self.primary) => false,
         }
     }

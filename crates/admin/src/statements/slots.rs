@@ -10,7 +10,6 @@ use quorate_model::{
     Database, DatabaseName, PartitionMap, ReplicaReport, SettingOwner, SlotReport, SlotsReport, SqlError,
     lookup,
 };
-use quorate_proxy::{ProxyRequest, ProxyResponse};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = show!(
@@ -140,11 +139,10 @@ impl AdminStatement for DropSlot {
         }
         let node =
             database.primary_node().ok_or_else(|| closed(format!("it is {}", database.phase.name())))?;
-        let request = ProxyRequest::DropSlot { database: database.id, name: self.name.clone() };
-        match sessions::control(session)?.ask_gate(node, request).await {
-            Ok(ProxyResponse::Done) => Ok(StatementResult::Done("DROP SLOT")),
-            Ok(ProxyResponse::NotOpen(why)) | Err(why) => Err(closed(why)),
-            Ok(_) => Err(missing()),
+        match sessions::control(session)?.drop_slot(node, database.id, self.name.clone()).await {
+            Ok(true) => Ok(StatementResult::Done("DROP SLOT")),
+            Err(why) => Err(closed(why)),
+            Ok(false) => Err(missing()),
         }
     }
 }

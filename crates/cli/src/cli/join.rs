@@ -102,8 +102,7 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
             }
             return Err(most_telling(&[error]));
         }
-        other => {
-            let why = other.err().map_or("an unexpected answer".to_owned(), |error| error.to_string());
+        Err(why) => {
             return Err(exit::with(
                 exit::UNKNOWN_OUTCOME,
                 format!("the join is unfinished: {why}; hint: repeat this command"),
