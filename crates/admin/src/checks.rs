@@ -193,7 +193,7 @@ fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
             small.map(|(node, free)| format!("{}: {} free", map.name_of(*node), Size(*free))).collect(),
         );
 
-    let without = found.throttles.iter().filter(|(_, report)| !report.shares.starts_with("cgroup"));
+    let without = found.throttles.iter().filter(|(_, report)| !report.has_cpu_groups());
     let groups = warning(
         "cgroups",
         "cpu and cpu_max of objectives have no effect there. The package's unit delegates them.",

@@ -117,6 +117,11 @@ fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Re
 
 /// What the removal of a leaving node is doing or waiting for.
 pub fn progress(layout: &Layout<'_>, node: NodeId) -> String {
+    countdown(layout, node).1
+}
+
+/// [`progress`], with the number of replicas while some are left.
+pub(crate) fn countdown(layout: &Layout<'_>, node: NodeId) -> (Option<usize>, String) {
     let map = layout.map();
     let done = || match map.dropped_at_risk(node, |_| true) {
         Some(database) => format!(
@@ -126,7 +131,8 @@ pub fn progress(layout: &Layout<'_>, node: NodeId) -> String {
         ),
         None => "no replica is left; it is being taken out of the partition map".to_owned(),
     };
-    layout.drain_progress(node, DrainGoal::Empty).unwrap_or_else(done)
+    let (left, progress) = layout.drain_countdown(node, DrainGoal::Empty).unzip();
+    (left, progress.unwrap_or_else(done))
 }
 
 fn held(map: &PartitionMap, node: NodeId) -> impl Iterator<Item = &Database> {

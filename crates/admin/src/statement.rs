@@ -8,6 +8,7 @@ use super::permission::Permission;
 use super::result::{Column, StatementResult};
 use futures::future::BoxFuture;
 use quorate_fleet::Layout;
+use quorate_model::notice_tag::{self, NoticeTag};
 use quorate_model::postgres::CollationMismatch;
 use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, SqlError};
 use quorate_partition_map::MapError;
@@ -19,9 +20,9 @@ use tokio::sync::mpsc;
 /// How long a statement waits for a read barrier before it uses the local map.
 pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Begins the warning of a result that no majority has confirmed.
-pub const STALE_MAP: &str = "no leader could be reached";
+pub const STALE_MAP: &str = notice_tag::STALE_MAP;
 /// Begins the warning of `SHOW AUDIT` if records of any age may be missing.
-pub const INCOMPLETE_AUDIT: &str = "the audit trail may be incomplete";
+pub const INCOMPLETE_AUDIT: &str = notice_tag::INCOMPLETE_AUDIT;
 
 pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.
@@ -123,7 +124,9 @@ impl StatementContext {
         if !is_current {
             let node = self.context.map().name_of(self.context.node());
             let why = self.shortfall().await;
-            self.warn(format!("{STALE_MAP}{why}; the state known to {node} may be stale")).await;
+            let warning =
+                SqlError::warning(format!("{STALE_MAP}{why}; the state known to {node} may be stale"));
+            self.send_notice(NoticeTag::StaleMap.attach(warning)).await;
         }
         is_current
     }
@@ -192,6 +195,16 @@ impl StatementContext {
 
     pub async fn notice(&self, message: String) {
         self.send_notice(SqlError::notice(message)).await;
+    }
+
+    /// A notice of progress. If the steps that are left are known, the command line draws a bar.
+    pub async fn progress(&self, steps_left: Option<usize>, message: String) {
+        match steps_left {
+            Some(count) => {
+                self.send_notice(NoticeTag::StepsLeft(count).attach(SqlError::notice(message))).await
+            }
+            None => self.notice(message).await,
+        }
     }
 
     pub async fn warn(&self, message: String) {

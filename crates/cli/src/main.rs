@@ -5,6 +5,7 @@
 
 mod cli;
 mod demo;
+mod failure;
 #[cfg(test)]
 mod generated_docs;
 

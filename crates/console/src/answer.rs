@@ -111,6 +111,10 @@ impl<'a> AnswerRow<'a> {
         if let ResultValue::Text(text) = self.value(column) { text } else { "" }
     }
 
+    pub fn is_true(self, column: &str) -> bool {
+        *self.value(column) == ResultValue::Bool(true)
+    }
+
     pub fn number(self, column: &str) -> Option<f64> {
         match *self.value(column) {
             ResultValue::Int(number) => Some(number as f64),

@@ -226,6 +226,11 @@ impl Layout<'_> {
 
     /// How many databases a drain or a removal has left, and what it does or waits for. `None` when it is done.
     pub fn drain_progress(&self, id: NodeId, goal: DrainGoal) -> Option<String> {
+        self.drain_countdown(id, goal).map(|(_, progress)| progress)
+    }
+
+    /// [`Layout::drain_progress`], with the number of databases that are left.
+    pub fn drain_countdown(&self, id: NodeId, goal: DrainGoal) -> Option<(usize, String)> {
         let node = self.node(id)?;
         let is_left = |database: &usize| {
             let record = self.map.databases.get(&self.databases[*database].id);
@@ -250,6 +255,6 @@ impl Layout<'_> {
                 }),
                 Err(why) => why,
             });
-        Some(format!("{} left; {}: {doing}", left.len(), self.database_name(first)))
+        Some((left.len(), format!("{} left; {}: {doing}", left.len(), self.database_name(first))))
     }
 }

@@ -5,6 +5,7 @@ use super::board::Board;
 use super::metering::UsageMeter;
 use super::records::Condition;
 use super::siblings::UseReport;
+use crate::records::{CGROUP_V1, CGROUP_V2};
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, Extensible, NodeId, PartitionMap};
 use quorate_tasks::spawn_once;
@@ -44,6 +45,12 @@ pub struct ThrottleReport {
     pub databases: BTreeMap<DatabaseId, DatabaseThrottle>,
     /// Those that entered at this node.
     pub sessions: BTreeMap<DatabaseId, u64>,
+}
+
+impl ThrottleReport {
+    pub fn has_cpu_groups(&self) -> bool {
+        [CGROUP_V1, CGROUP_V2].contains(&self.shares.as_str())
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The values of `shares` in the report of a node whose CPU groups work. They are part of the protocol.
+pub(crate) const CGROUP_V1: &str = "cgroup v1";
+pub(crate) const CGROUP_V2: &str = "cgroup v2";
+
 /// A database with a replica here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenant {

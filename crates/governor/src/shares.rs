@@ -2,7 +2,7 @@
 //! only ever had one server without limits.
 
 use super::board::Board;
-use super::records::Judged;
+use super::records::{CGROUP_V1, CGROUP_V2, Judged};
 use parking_lot::Mutex;
 use quorate_clock::background;
 use quorate_model::{ServerId, Term};
@@ -61,7 +61,7 @@ pub fn clean_up() {
 }
 
 fn name(groups: &CpuGroups) -> String {
-    if groups.version() == CgroupVersion::V1 { "cgroup v1" } else { "cgroup v2" }.to_owned()
+    if groups.version() == CgroupVersion::V1 { CGROUP_V1 } else { CGROUP_V2 }.to_owned()
 }
 
 pub struct ShareTask {

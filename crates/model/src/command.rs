@@ -338,3 +338,12 @@ pub enum CommandError {
     #[error("region \"{0}\" does not exist")]
     NoSuchRegion(String),
 }
+
+impl CommandError {
+    /// Begins the value of `AlreadyExists` for a database. It is part of the stored format, and must not change.
+    pub(crate) const DATABASE_KIND: &str = "database ";
+
+    pub fn database_exists(name: impl std::fmt::Display) -> CommandError {
+        CommandError::AlreadyExists(format!("{}\"{name}\"", CommandError::DATABASE_KIND))
+    }
+}

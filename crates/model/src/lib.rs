@@ -20,6 +20,7 @@ pub mod jobs;
 mod lifecycle;
 pub mod map;
 mod nodes;
+pub mod notice_tag;
 mod queries;
 pub mod regions;
 pub mod release;

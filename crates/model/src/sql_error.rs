@@ -153,7 +153,7 @@ impl From<CommandError> for SqlError {
             NoSuchRegion(_) => SqlError::unknown_object(message).hint("SHOW REGIONS lists them."),
             NoSuchTier(_) => SqlError::unknown_object(message).hint("SHOW TIERS lists them."),
             // Snapshots store this variant, so it cannot gain a field for the kind.
-            AlreadyExists(what) if what.starts_with("database") => SqlError::duplicate_database(message),
+            AlreadyExists(what) if what.starts_with(CommandError::DATABASE_KIND) => SqlError::duplicate_database(message),
             AlreadyExists(_) => SqlError::duplicate_object(message),
             KeyTaken { operation, .. } => {
                 SqlError::duplicate_object(message).hint(format!("SHOW OPERATIONS describes {operation}; use another key."))

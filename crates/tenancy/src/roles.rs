@@ -18,6 +18,7 @@ use crate::requests::TenancyRequest;
 use changes::Baseline;
 use held::{HeldRole, HeldRoles};
 use quorate_model::map::RESERVED_LOGINS;
+use quorate_model::notice_tag::{NoticeTag, UNPUBLISHED_ROLES};
 use quorate_model::roles::{PASSWORD, RoleChange};
 use quorate_model::{Command, Database, Event, EventKind, SqlError, TenantCommand};
 use quorate_partition_map::MapError;
@@ -31,8 +32,6 @@ use tokio_postgres::error::SqlState;
 /// A database that takes longer to tell of its dependents keeps the role, without a login.
 const DEPENDENTS_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Begins the warning for a change that the map has refused.
-pub const UNPUBLISHED: &str = "the change of roles stays in this database";
 /// After one lock has outlasted the usual wait, further ones must not add up.
 const SHORT_LOCK_WAIT: &str = "SET LOCAL lock_timeout = '5ms'";
 
@@ -110,7 +109,8 @@ pub async fn follow(
                 crate::audit::record_roles(tenancy, &before, database, &changes);
             }
             Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
-                outcome.warnings.push(SqlError::warning(format!("{UNPUBLISHED}: {refusal}")));
+                let warning = SqlError::warning(format!("{UNPUBLISHED_ROLES}: {refusal}"));
+                outcome.warnings.push(NoticeTag::UnpublishedRoles.attach(warning));
                 unpublished = changes;
             }
             other => {

@@ -3,7 +3,7 @@
 use crate::context::Tenancy;
 use crate::errors::Outcome;
 use crate::requests::{PATIENCE, TenancyRequest};
-use crate::roles::UNPUBLISHED;
+use quorate_model::notice_tag::NoticeTag;
 use quorate_model::{Database, ServerId, SqlError};
 use quorate_proxy::revokes_login;
 use quorate_proxy::route::Target;
@@ -30,7 +30,8 @@ pub async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -
     };
     // A password that was overruled may be another session's.
     outcome.warnings.extend(outcome.error.take_if(|error| error.code == SqlError::RETRY && !sets_password));
-    let is_published = !outcome.warnings.iter().any(|warning| warning.message.starts_with(UNPUBLISHED));
+    let is_published =
+        !outcome.warnings.iter().any(|warning| NoticeTag::of(warning) == Some(NoticeTag::UnpublishedRoles));
     // The next login here must know the role's server and password.
     let is_current = tenancy.current_map().await.is_ok();
     // A database that sleeps follows before its next login.

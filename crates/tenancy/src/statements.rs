@@ -68,7 +68,7 @@ impl StatementRun<'_> {
                 self.create(&name, creation).await?;
             }
             DatabaseStatement::Drop { name, if_exists, force } => match self.find(&name).await {
-                Err(error) if if_exists && error == missing(&name) => {
+                Err(error) if if_exists && error.code == SqlError::UNKNOWN_DATABASE => {
                     self.warnings.push(SqlError::notice(format!("{}, skipping", error.message)));
                     return Ok(());
                 }
@@ -178,7 +178,7 @@ impl StatementRun<'_> {
         };
         let Some(name) = owned else { return Ok(()) };
         match self.find(name).await {
-            Err(error) if error == missing(name) => Ok(()),
+            Err(error) if error.code == SqlError::UNKNOWN_DATABASE => Ok(()),
             // It changes nothing, and fails for others than the owner.
             found => {
                 let statement = format!("ALTER DATABASE {}", escape_identifier(name));
@@ -250,7 +250,7 @@ impl StatementRun<'_> {
     pub async fn create(&mut self, name: &str, creation: Creation) -> Result<(), SqlError> {
         match self.find_when_settled(name).await {
             Ok(_) => return Err(SqlError::duplicate_database(format!("database \"{name}\" already exists"))),
-            Err(error) if error != missing(name) => return Err(error),
+            Err(error) if error.code != SqlError::UNKNOWN_DATABASE => return Err(error),
             Err(_) => {}
         }
         let (map, server) = (self.tenancy.map(), self.server.name.clone());
@@ -347,10 +347,11 @@ impl StatementRun<'_> {
     }
 
     async fn template(&self, name: &str, creation: &Creation) -> Result<DatabaseId, SqlError> {
-        let source = self.find(name).await.map_err(|error| match error == missing(name) {
-            true => SqlError::unknown_database(format!("template {}", error.message)),
-            false => error,
-        })?;
+        let source =
+            self.find(name).await.map_err(|error| match error.code == SqlError::UNKNOWN_DATABASE {
+                true => SqlError::unknown_database(format!("template {}", error.message)),
+                false => error,
+            })?;
         let has = self.tenancy.map().creation_options(source.id);
         let differs =
             |(option, value): &(&String, &String)| !has.contains(&(option.as_str(), (*value).clone()));

@@ -126,7 +126,7 @@ fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept() {
         admin
             .until_row(
                 "SHOW STATUS",
-                &[("severity", "critical"), ("detail", "no replica is sound")],
+                &[("severity", "critical"), ("code", "all_replicas_damaged")],
                 HEAL_LIMIT,
             )
             .await?;
@@ -186,7 +186,7 @@ fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten()
         .await?;
         ensure!(damage::check(cluster).await?.is_empty());
         admin
-            .until_row("SHOW STATUS", &[("severity", "critical"), ("detail", "rows may be lost")], HEAL_LIMIT)
+            .until_row("SHOW STATUS", &[("severity", "critical"), ("code", "rows_lost")], HEAL_LIMIT)
             .await?;
         app.session().await?.run("VACUUM FULL damaged").await?;
         damage::check(cluster).await?;

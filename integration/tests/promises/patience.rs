@@ -34,7 +34,7 @@ fn the_primary_moves_only_when_it_may() {
 async fn suspend(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let admin = AdminClient::open(&cluster.others(primary)).await?;
     admin.rows("ALTER CLUSTER SET failover = 'suspended'").await?;
-    admin.until_row("SHOW STATUS", &[("detail", "failover is suspended")], HEAL_LIMIT).await?;
+    admin.until_row("SHOW STATUS", &[("code", "cluster_failover_suspended")], HEAL_LIMIT).await?;
     let epoch = admin.database(DEMO_DATABASE).await?.row.epoch;
     nemesis::kill_node(cluster, primary)?;
     admin.until_row("SHOW NODES", &[("node", primary), ("state", "down")], HEAL_LIMIT).await?;
@@ -47,7 +47,7 @@ async fn suspend(cluster: &Cluster, primary: &str) -> anyhow::Result<()> {
     let said = quorate_integration::driver::quorate(cluster.others(primary)[0].admin, &explain, HEAL_LIMIT)
         .await?
         .err;
-    ensure!(said.contains("but failover is suspended"), "{said}");
+    ensure!(said.contains("Automatic failover is suspended"), "{said}");
     admin.rows("ALTER CLUSTER RESET failover").await?;
     cluster.wait_failover(DEMO_DATABASE, primary, HEAL_LIMIT).await.map(drop)
 }

@@ -240,7 +240,7 @@ fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
         admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
         asleep(cluster, &admin).await?;
         let release = async {
-            admin.until_row("SHOW STATUS", &[("detail", "raise awake_memory")], HEAL_LIMIT).await?;
+            admin.until_row("SHOW STATUS", &[("code", "wake_needs_memory")], HEAL_LIMIT).await?;
             let (_, page) = http_get(cluster.nodes()[0].http, "/metrics").await?;
             ensure!(page.contains("quorate_database_open{server=\"demo\",database=\"app\"} 0"), "{page}");
             admin.until_row("SHOW INTERRUPTIONS DATABASE demo.app", &[("cause", "wake")], HEAL_LIMIT).await?;
@@ -266,7 +266,7 @@ async fn drop_with_unarchived_row(
     admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
     std::fs::rename(&store, &away)?;
     writer.run(&format!("INSERT INTO kept VALUES ({row}); COMMIT")).await?;
-    admin.until_row("SHOW STATUS", &[("detail", "SHOW BACKUPS")], HEAL_LIMIT).await?;
+    admin.until_row("SHOW STATUS", &[("code", "archive_failing")], HEAL_LIMIT).await?;
     let busy = port.with_database("busy").session().await?;
     busy.run("BEGIN").await?;
     asleep(cluster, admin).await?;

@@ -32,7 +32,7 @@ fn wraparound_locks_nobody_out() {
         session.run("BEGIN; LOCK old; PREPARE TRANSACTION 'forgotten'").await?;
         leave_ids(view.primary()?, 500_000_000).await?;
         admin
-            .until_row("SHOW STATUS", &[("severity", "degraded"), ("detail", "'forgotten'")], HEAL_LIMIT)
+            .until_row("SHOW STATUS", &[("severity", "degraded"), ("next_step", "'forgotten'")], HEAL_LIMIT)
             .await?;
 
         leave_ids(view.primary()?, 8_000_000).await?;

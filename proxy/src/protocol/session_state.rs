@@ -465,28 +465,28 @@ impl SessionState {
         let channel = || self.known.channels.first().map(|channel| named("LISTEN", channel));
         let prepare = || (!self.known.prepares.is_empty()).then(|| "statements made by PREPARE".to_owned());
         let last = || self.sequences.moved.then(|| "the last values of sequences".to_owned());
-        let described = self.describe().map(|what| what.trim_start_matches(PERHAPS).to_owned());
+        let described = self.describe_kinds(self.stale.with(self.fresh), "");
         described.or_else(channel).or_else(prepare).or_else(last)
     }
 
     /// Names the first state that cannot be restored, prefixed by [`PERHAPS`] if uncertain.
     pub fn describe(&self) -> Option<String> {
-        self.describe_kinds(self.stale.with(self.fresh))
+        self.describe_kinds(self.stale.with(self.fresh), PERHAPS)
     }
 
     /// As [`SessionState::describe`], when the transaction that is open is lost with it.
     pub fn describe_after_abort(&self) -> Option<String> {
-        self.describe_kinds(self.stale.with(Effects::from_bits(self.fresh.bits() & LASTING.bits())))
+        self.describe_kinds(self.stale.with(Effects::from_bits(self.fresh.bits() & LASTING.bits())), PERHAPS)
     }
 
-    fn describe_kinds(&self, kinds: Effects) -> Option<String> {
+    fn describe_kinds(&self, kinds: Effects, if_uncertain: &str) -> Option<String> {
         let word = |kinds: Effects| WORDS.iter().find(|(kind, _)| kinds.has(*kind)).map(|(_, word)| *word);
         if let Some(word) = word(self.unqueryable) {
             return Some(word.to_owned());
         }
         // The server was not asked yet.
         if let Some(word) = word(kinds) {
-            return Some(format!("{PERHAPS}{word}"));
+            return Some(format!("{if_uncertain}{word}"));
         }
         if self.unanswered > 0 {
             return Some("what its server did not tell when it was asked".to_owned());

@@ -5,7 +5,6 @@ use super::primary_watcher::PrimaryWatcher;
 use super::{ClientSession, Flow, aborted, stopping};
 use crate::gate::queries::XactStatus;
 use crate::protocol::requests::Committing;
-use crate::protocol::session_state::PERHAPS;
 use crate::route::{Primary, Target};
 use crate::rpc::GetXactStatus;
 use metrics::counter;
@@ -115,7 +114,7 @@ impl ClientSession {
                 let detail = error.detail.clone().unwrap_or_default();
                 let error = error
                     .fatal()
-                    .detail(format!("{detail} The session also {}, which cannot be moved.", had(&kept)));
+                    .detail(format!("{detail} The session also held state that cannot be moved: {kept}."));
                 self.ends_with_server(error).await;
                 Flow::End
             }
@@ -126,18 +125,10 @@ impl ClientSession {
     pub(super) async fn lost_state(&mut self, why: &str, kept: &str) -> Flow {
         let error = SqlError::shutdown(format!("the session's server is gone: {why}"))
             .fatal()
-            .detail(format!("The session {} on it, which cannot be moved.", had(kept)))
+            .detail(format!("The session held state that cannot be moved: {kept}."))
             .hint("Connect again and recreate the session's state.");
         self.ends_with_server(error).await;
         Flow::End
-    }
-}
-
-/// Phrases a result of `SessionState::describe` for an error.
-fn had(kept: &str) -> String {
-    match kept.strip_prefix(PERHAPS) {
-        Some(kept) => format!("may have held {kept}"),
-        None => format!("held {kept}"),
     }
 }
 

@@ -98,7 +98,7 @@ async fn a_terminated_session_gets_the_error_of_postgres() {
                 (String::from_utf8_lossy(&reply[5..]), String::from_utf8_lossy(&expected[5..]));
             // If the session could otherwise have moved, the proxy adds why it did not.
             let added = reply.strip_prefix(expected.trim_end_matches('\0')).expect("PostgreSQL's words");
-            assert_eq!(added.contains("The session held the temporary object \"mine\""), terminate.is_some());
+            assert_eq!(added.contains("cannot be moved: the temporary object \"mine\""), terminate.is_some());
             assert!(terminate.is_some() || reply == expected, "{reply}");
         }
     }

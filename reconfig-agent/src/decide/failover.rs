@@ -3,8 +3,8 @@
 use super::decision::{Decision, EventDraft, order};
 use super::election::{ElectionInput, ElectionResult};
 use super::loss::{is_divergent, is_down};
-use super::order::{OrderAction, OrderKind, PromoteReply, STILL_OPEN, allowed, barrier, uuid_of};
-use super::progress::{TermProgress, Trigger};
+use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
+use super::progress::{RETIRE_REFUSED, TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
 use super::{election, operations, ownership, placeholders, recovery, switchover};
 use quorate_model::{
@@ -354,12 +354,12 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         return elect(RETIRED.to_owned());
     }
     if let Some(failure) = progress.failures.get(&(OrderKind::Retire, from)) {
-        let why = if failure.last.to_string() == STILL_OPEN {
-            STILL_OPEN
+        let why = if failure.last.is_still_open() {
+            RETIRE_REFUSED
         } else {
-            "the old primary did not stop in time"
+            "switchover; the old primary did not stop in time"
         };
-        return elect(format!("switchover; {why}"));
+        return elect(why.to_owned());
     }
     let drain_ms = view.timers.drain;
     let retire = match ownership::running(view, database)

@@ -69,6 +69,7 @@ pub enum OrderAction {
     Sleep,
 }
 
+/// This text is part of the protocol, and must not change.
 pub const STILL_OPEN: &str = "a transaction was still open";
 
 impl OrderAction {
@@ -187,6 +188,13 @@ pub enum OrderError {
     Unreachable(String),
     #[error("{replica} already has the record of epoch {by}")]
     Overtaken { replica: ReplicaId, by: Epoch },
+}
+
+impl OrderError {
+    /// Whether the primary stayed because a transaction was open.
+    pub fn is_still_open(&self) -> bool {
+        matches!(self, OrderError::Instance(code) if code == STILL_OPEN)
+    }
 }
 
 /// The replicas that may stream from the primary.

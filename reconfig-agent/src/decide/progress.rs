@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason of the election that ends a sleep.
 pub const WAKE: &str = "it was asleep";
+/// The reason of an election after a primary has refused to retire.
+pub(super) const RETIRE_REFUSED: &str = "switchover; a transaction was still open";
 
 /// Why a reconfiguration was begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

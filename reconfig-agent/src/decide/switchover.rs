@@ -3,7 +3,7 @@
 use super::decision::{Decision, EventDraft, advance, end_operation, order, record_step};
 use super::order::{OrderAction, OrderKind, STILL_OPEN};
 use super::ownership::held_for;
-use super::progress::TermProgress;
+use super::progress::{RETIRE_REFUSED, TermProgress};
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
     Database, DatabaseChange, NodeId, Operation, OperationState, OperationStep, RunState, Wraparound,
@@ -58,8 +58,7 @@ pub(super) fn next_step(
     if let OperationStep::Switching { from, attempt } = operation.step
         && attempt == operation.attempt
     {
-        let was_too_early =
-            progress.trigger.as_ref().is_some_and(|trigger| trigger.reason.ends_with(STILL_OPEN));
+        let was_too_early = progress.trigger.as_ref().is_some_and(|trigger| trigger.reason == RETIRE_REFUSED);
         if was_too_early && (is_patient || !options.never_aborts) {
             return Some(record_step(Some(operation), OperationStep::Recorded).into_iter().collect());
         }

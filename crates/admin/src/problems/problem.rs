@@ -44,7 +44,7 @@ impl ProblemSubject {
     }
 
     fn quoted_name(&self) -> String {
-        Vec::from_iter(self.name_parts().into_iter().map(quote::name)).join(".")
+        Vec::from_iter(self.name_parts().into_iter().map(statement_name)).join(".")
     }
 
     fn name_parts(&self) -> Vec<&str> {
@@ -100,5 +100,26 @@ impl Problem {
         values.push(("name", self.subject.name()));
         values.push(("target", self.subject.quoted_name()));
         fill(template, &values)
+    }
+}
+
+/// A name as an advised statement has it: in quotes only if it needs them.
+pub(super) fn statement_name(name: &str) -> String {
+    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    if is_plain { name.to_owned() } else { quote::name(name) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_quotes_a_tenants_name() {
+        let subject = ProblemSubject::Database { server: "acme".to_owned(), database: "My; shop".to_owned() };
+        let problem = Problem::new(subject, ProblemKind::BaseBackupFailed { error: "at noon".to_owned() });
+        assert_eq!(problem.code(), "base_backup_failed");
+        assert_eq!(problem.message(), "The last base backup failed at noon.");
+        assert_eq!(problem.next_step(), "Remove the cause, and run BACKUP DATABASE acme.\"My; shop\".");
     }
 }

@@ -1,11 +1,10 @@
 //! Finds the problems of nodes and databases. Pure.
 
-use super::problem::{Problem, ProblemSubject};
+use super::problem::{Problem, ProblemSubject, statement_name};
 use super::spec::ProblemSeverity;
 use super::table::ProblemKind;
 use crate::context::RingRow;
 use crate::inspection::NodePauses;
-use crate::language::quote;
 use crate::reachability::Reachability;
 use crate::timestamp::iso8601;
 use quorate_fleet::{Layout, follows};
@@ -97,7 +96,7 @@ pub fn of_geo(row: &GeoRow) -> Option<Problem> {
         }
         GeoState::Streaming | GeoState::Off | GeoState::Closed | GeoState::Switching => return None,
         GeoState::Seeding => ProblemKind::GeoSeeding { progress: detail },
-        GeoState::Ending => ProblemKind::GeoEnding { region: quote::name(&row.region) },
+        GeoState::Ending => ProblemKind::GeoEnding { region: statement_name(&row.region) },
         GeoState::Kept => ProblemKind::GeoKept { reason: detail },
         GeoState::Lagging => ProblemKind::GeoLagging { loss, progress: detail },
         GeoState::Failing => ProblemKind::GeoFailing { loss, error: detail },
@@ -332,7 +331,7 @@ impl ClusterSurvey<'_> {
     fn slot_trouble(&self, database: &Database) -> Option<ProblemKind> {
         let all = self.reports.get(&database.current.primary)?.details.slots.as_ref()?;
         all.slots.iter().filter(|report| !report.is_temporary).find_map(|report| {
-            let slot = quote::name(&report.name);
+            let slot = statement_name(&report.name);
             if report.lost.is_some() {
                 Some(ProblemKind::SlotLost { slot })
             } else if report.retained_bytes > all.limit_bytes / 2 {

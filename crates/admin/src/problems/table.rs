@@ -116,7 +116,7 @@ problems! {
     // Databases that cannot commit.
     FailingOver = "failing_over", Critical, "closed",
         "No primary takes clients until the failover has ended.",
-        "A failover takes a few seconds. If this lasts, run `quorate explain {name}`.";
+        "A failover takes a few seconds. If this lasts, run `EXPLAIN FAILOVER {target}`.";
     FailoverNeedsMajority = "failover_needs_majority", Critical, "closed",
         "No primary takes clients, and a failover needs a majority of nodes.",
         "Start the missing nodes.";
@@ -125,10 +125,10 @@ problems! {
         "Bring the primary back, or let a secondary take over with `ALTER DATABASE {target} SET failover = automatic`.";
     QuorumLost { nodes: String } = "quorum_lost", Critical, "closed",
         "Too few replicas answer for a safe failover. The database waits for {nodes}.",
-        "Bring one of those nodes back. If they are lost for good, run `quorate explain {name}`.";
+        "Bring one of those nodes back. If they are lost for good, run `EXPLAIN FAILOVER {target}`.";
     NeedsForcedRecovery = "needs_forced_recovery", Critical, "closed",
         "No replica is known to have every commit, so only a forced recovery can open the database.",
-        "See what that would lose with `quorate explain {name}`.";
+        "See what that would lose with `EXPLAIN FAILOVER {target}`.";
     AwaitsRegion { region: String } = "awaits_region", Critical, "closed",
         "The database stays closed until region {region} answers.",
         "Check the link and the other region with `SHOW GEO`.";
@@ -239,7 +239,7 @@ problems! {
         "If this lasts, look at `SHOW SLOTS` and `SHOW REPLICAS`.";
     ImportStalled = "import_stalled", Degraded, "import",
         "The import does not follow its source, which keeps WAL for it.",
-        "Find the cause with `quorate logs {name}`. Repair it, or repeat the import's command with --abort.";
+        "Find the cause with `SHOW LOG OF {target}`. Repair it, or repeat the import's command with --abort.";
     Importing = "importing", Note, "open",
         "The database is being imported.",
         "Follow the import with `SHOW IMPORTS`.";

@@ -98,7 +98,5 @@ fn damage_of(map: &PartitionMap, database: &Database, replica: ReplicaId) -> Opt
     }
     let event =
         map.events.iter().rfind(|event| event.kind == EventKind::Damaged && event.from == Some(replica));
-    event.map(|event| {
-        event.reason.split_once(": ").map_or(event.reason.as_str(), |(_, reason)| reason).to_owned()
-    })
+    event.map(|event| event.reason.clone())
 }

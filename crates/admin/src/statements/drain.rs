@@ -225,9 +225,10 @@ impl DrainNode {
             let (layout, obstacles) = ask_stop(session, &map, node).await;
             // The last primary that left is a secondary that must catch up.
             let needed = obstacles.into_iter().next().filter(|_| self.goal == DrainGoal::Restart);
-            let Some(now) = layout.drain_progress(node, self.goal).or(needed) else { break };
+            let (left, progress) = layout.drain_countdown(node, self.goal).unzip();
+            let Some(now) = progress.or(needed) else { break };
             if now != told {
-                session.notice(format!("{name}: {now}")).await;
+                session.progress(left, format!("{name}: {now}")).await;
                 told = now;
             }
             // Each look asks all nodes, which is the last thing that slow ones need.

@@ -105,8 +105,7 @@ async fn warn_of_missing_cgroups(session: &StatementContext, map: &PartitionMap,
         return;
     }
     let reports = session.context.throttles(false).await;
-    let lacking =
-        reports.iter().filter(|(node, report)| nodes.contains(node) && !report.shares.starts_with("cgroup"));
+    let lacking = reports.iter().filter(|(node, report)| nodes.contains(node) && !report.has_cpu_groups());
     for (node, report) in lacking.take(MAX_NOTICES) {
         session
             .warn(format!(

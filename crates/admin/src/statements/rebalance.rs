@@ -204,9 +204,10 @@ impl AdminStatement for WaitRebalance {
                     _ => String::new(),
                 },
             };
-            let now = format!("{} left; {doing}", map.fleet.plan.len() + running.len());
+            let left = map.fleet.plan.len() + running.len();
+            let now = format!("{left} left; {doing}");
             if now != told && !doing.is_empty() {
-                session.notice(now.clone()).await;
+                session.progress(Some(left), now.clone()).await;
                 told = now;
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;

@@ -2,7 +2,7 @@
 
 use super::{StatementSpec, backups};
 use crate::permission::Permission;
-use crate::removal::{check_removal, progress};
+use crate::removal::{check_removal, countdown};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::unlogged;
@@ -97,9 +97,9 @@ impl RemoveNode {
             if !map.is_leaving(node) {
                 return Err(SqlError::cancelled(format!("the removal of {} was cancelled", self.name)));
             }
-            let now = progress(&session.layout(&map).await, node);
+            let (left, now) = countdown(&session.layout(&map).await, node);
             if now != told {
-                session.notice(format!("{}: {now}", self.name)).await;
+                session.progress(left, format!("{}: {now}", self.name)).await;
                 told = now;
             }
             if node == session.context.node() && map.is_vacated(node) {

@@ -9,6 +9,7 @@ use crate::statement::{AdminStatement, INCOMPLETE_AUDIT, SharedStatement, Statem
 use crate::timestamp::iso8601;
 use quorate_audit::{AuditId, AuditKind, AuditLine, AuditQuery};
 use quorate_model::SqlError;
+use quorate_model::notice_tag::NoticeTag;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -133,6 +134,7 @@ impl AdminStatement for ShowAudit {
             let warning = SqlError::warning(format!("{what}: {}", page.gaps.join("; "))).hint(
                 "Start a node that is down. Move a damaged file out of data_dir/audit, and restart its node.",
             );
+            let warning = if has_copies { warning } else { NoticeTag::IncompleteAudit.attach(warning) };
             session.send_notice(warning).await;
         }
         let has_more = page.next.is_some();

@@ -2,12 +2,12 @@
 
 use super::StatementSpec;
 use crate::result::ResultValue::Null;
-use crate::result::{Column, ResultRow, float, int, text};
+use crate::result::{Column, ResultRow, boolean, float, int, text};
 use crate::secrets::stored_order;
 use crate::statement::StatementContext;
 use crate::timestamp::iso8601;
 use quorate_model::access::{AuditOutcome, AuditRecord};
-use quorate_model::{Event, PartitionMap, SqlError, StepTime};
+use quorate_model::{Event, OperationState, PartitionMap, SqlError, StepTime};
 
 pub const SPEC: StatementSpec = show!(
     "EVENTS",
@@ -39,6 +39,11 @@ const COLUMNS: &[Column] = &[
         "outcome",
         "done, denied, interrupted, failed with the error, or the operation that it began and its state.",
     ),
+    boolean(
+        "failed",
+        "Whether an order was denied or has failed, or its operation has. NULL for other events.",
+    ),
+    text("steps_us", "The steps for programs, in microseconds, as in detect=12080,fence=3200."),
 ];
 
 async fn show_events(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -66,15 +71,19 @@ fn row(map: &PartitionMap, event: &Event) -> ResultRow {
         Null,
         Null,
         Null,
+        Null,
+        steps_us(&event.steps).into(),
     ]
 }
 
 fn order_row(map: &PartitionMap, order: &AuditRecord) -> ResultRow {
     let mut outcome = order.outcome.to_string();
+    let mut has_failed = matches!(order.outcome, AuditOutcome::Failed(_) | AuditOutcome::Denied);
     if let AuditOutcome::Began(id) = order.outcome
         && let Some(operation) = map.operations.get(&id)
     {
         outcome += &format!(": {}", operation.state.name());
+        has_failed = matches!(operation.state, OperationState::Failed { .. });
     }
     vec![
         order.id.into(),
@@ -91,6 +100,8 @@ fn order_row(map: &PartitionMap, order: &AuditRecord) -> ResultRow {
         order.operator.as_str().into(),
         order.client.as_str().into(),
         outcome.into(),
+        has_failed.into(),
+        "".into(),
     ]
 }
 
@@ -106,6 +117,10 @@ fn steps(steps: &[StepTime]) -> String {
     parts.join(", ")
 }
 
+fn steps_us(steps: &[StepTime]) -> String {
+    Vec::from_iter(steps.iter().map(|step| format!("{}={}", step.name, step.micros))).join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,6 +130,7 @@ mod tests {
         let times = [("detect", 12_080), ("fence", 3_200)]
             .map(|(name, micros)| StepTime { name: name.to_owned(), micros });
         assert_eq!(steps(&times), "detect 12.1 ms, fence 3.2 ms");
+        assert_eq!(steps_us(&times), "detect=12080,fence=3200");
         assert_eq!(total_ms(&times), Some(15.3));
         assert_eq!((total_ms(&[]), steps(&[]).as_str()), (None, ""));
     }

@@ -144,15 +144,17 @@ impl AdminStatement for Switchover {
         let (mut maps, deadline) = (session.context.map_watch(), Instant::now() + PASSING_PHASE);
         let passes = |map: &PartitionMap| map.databases.get(&database).is_some_and(is_passing);
         loop {
+            let before = session.context.map();
             let refusal = match session.propose_once(self.key.as_ref(), command.clone()).await {
                 Ok(applied) => return session.operation_started("SWITCHOVER", applied).await,
                 Err(refusal) => refusal,
             };
-            // The phase may have ended already, so the refusal decides.
-            let was_passing = session.catch_up().await && passes(&session.context.map())
-                || PASSING_NAMES
-                    .iter()
-                    .any(|phase| refusal.message.contains(&format!(" is {phase}; wait until")));
+            let is_current = session.catch_up().await;
+            let after = session.context.map();
+            // The phase that caused the refusal may have ended already. The database's record has then changed.
+            let has_changed = before.databases.get(&database) != after.databases.get(&database);
+            let was_passing = is_current && passes(&after)
+                || refusal.code == SqlError::WRONG_STATE && (has_changed || passes(&before));
             if !was_passing
                 || Instant::now() >= deadline
                 || timeout_at(deadline, maps.wait_for(|map| !passes(map))).await.is_err()
@@ -162,8 +164,6 @@ impl AdminStatement for Switchover {
         }
     }
 }
-
-const PASSING_NAMES: [&str; 4] = ["joint", "electing", "promoting", "switching"];
 
 fn is_passing(database: &Database) -> bool {
     database.operation.is_none() && database.is_reconfiguring()

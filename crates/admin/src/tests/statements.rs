@@ -46,7 +46,7 @@ async fn columns_are_as_promised() {
         ("SHOW POOLS", "server, database, size, used, idle, waiting, longest_wait_ms, pinned, pinned_by"),
         (
             "SHOW EVENTS",
-            "id, time, database, event, epoch, reason, reported_by, from, to, total_ms, steps, operator, client, outcome",
+            "id, time, database, event, epoch, reason, reported_by, from, to, total_ms, steps, operator, client, outcome, failed, steps_us",
         ),
         (
             "SHOW OPERATIONS",

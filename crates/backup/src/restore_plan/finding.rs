@@ -129,13 +129,7 @@ fn archives_meant(
         }
     } else {
         let database = lookup::database(map, name).map_err(|error| match dropped.is_empty() {
-            true if error
-                .hint
-                .as_ref()
-                .is_some_and(|hint| hint.starts_with("Did") || hint.starts_with("It was")) =>
-            {
-                error
-            }
+            true if lookup::database_suggestion(map, name).is_some() => error,
             true => error.hint("For a database of another cluster, add FROM ARCHIVE with its address."),
             false => error.hint(format!("It was dropped. RESTORE DROPPED DATABASE {name} restores it.")),
         })?;

@@ -143,7 +143,7 @@ pub(super) fn replaced_by<'m>(
         }
         (_, None) => Ok(None),
         (goal, Some(holder)) => {
-            let error = SqlError::from(CommandError::AlreadyExists(format!("database \"{target}\"")));
+            let error = SqlError::from(CommandError::database_exists(target));
             let is_unnamed = *goal == RestoreGoal::Unnamed || !matches!(request.origin, RestoreOrigin::Named);
             Err(match holder.operation.filter(|_| holder.is_dropping()) {
                 Some(dropping) => {

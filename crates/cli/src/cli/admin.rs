@@ -147,7 +147,7 @@ pub async fn interruptible(
     tokio::select! {
         outcome = waiting => outcome,
         _ = tokio::signal::ctrl_c() => {
-            Err(exit::with(exit::UNKNOWN_OUTCOME, format!("interrupted; what has begun goes on; hint: {hint}")))
+            Err(exit::with_hint(exit::UNKNOWN_OUTCOME, "interrupted; what has begun goes on", hint))
         }
     }
 }

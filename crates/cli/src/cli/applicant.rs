@@ -80,17 +80,15 @@ pub fn most_telling(errors: &[JoinError]) -> anyhow::Error {
     }
     let all = errors.iter().map(JoinError::to_string).collect::<Vec<_>>().join("; ");
     match errors.iter().any(|error| matches!(error, JoinError::Call(_, EnrolmentError::OtherAuthority))) {
-        true => exit::with(
+        true => exit::with_hint(
             exit::FAILED,
-            format!(
-                "the token does not match the node at its address: {all}; hint: it is mistyped or of an earlier cluster; \"quorate token create\" on any node makes a new one"
-            ),
+            format!("the token does not match the node at its address: {all}"),
+            "it is mistyped or of an earlier cluster; \"quorate token create\" on any node makes a new one",
         ),
-        false => exit::with(
+        false => exit::with_hint(
             exit::UNREACHED,
-            format!(
-                "no node of the cluster answers by TCP: {all}; hint: start its daemon and open that port, or name another node with --seed"
-            ),
+            format!("no node of the cluster answers by TCP: {all}"),
+            "start its daemon and open that port, or name another node with --seed",
         ),
     }
 }

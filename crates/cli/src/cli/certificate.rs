@@ -1,6 +1,7 @@
 //! `quorate certificate`: for clusters whose authority's key is on none of their nodes.
 
 use super::output::say;
+use crate::failure::hinted;
 use anyhow::{Context, ensure};
 use clap::Subcommand;
 use quorate_model::NodeId;
@@ -56,8 +57,10 @@ pub fn run(command: CertificateCommand) -> anyhow::Result<()> {
         CertificateCommand::Authority { directory } => {
             ensure!(
                 !directory.join(CA_FILE).exists(),
-                "{} has an authority already; hint: use it with quorate certificate sign, or name another directory",
-                directory.display()
+                hinted(
+                    format!("{} has an authority already", directory.display()),
+                    "use it with quorate certificate sign, or name another directory"
+                )
             );
             Authority::create(&directory)?;
             say(&format!(
@@ -67,9 +70,7 @@ pub fn run(command: CertificateCommand) -> anyhow::Result<()> {
         }
         CertificateCommand::Sign { id, directory, mut hosts, valid, authority } => {
             let signer = Authority::load(&authority).map_err(|error| {
-                anyhow::anyhow!(
-                    "{error}; hint: give --authority, or make one with quorate certificate authority"
-                )
+                hinted(error.to_string(), "give --authority, or make one with quorate certificate authority")
             })?;
             let trusted = std::fs::read_to_string(authority.join(CA_FILE)).context(CA_FILE)?;
             if let Some(former) = certificate_in(&directory) {
@@ -77,8 +78,10 @@ pub fn run(command: CertificateCommand) -> anyhow::Result<()> {
                 ensure!(
                     former.node == Some(NodeId(id))
                         && std::fs::read_to_string(directory.join(CA_FILE)).is_ok_and(has_authority),
-                    "{} has the certificate of another node or authority; hint: check the id and --authority, or empty the directory",
-                    directory.display()
+                    hinted(
+                        format!("{} has the certificate of another node or authority", directory.display()),
+                        "check the id and --authority, or empty the directory"
+                    )
                 );
                 hosts = if hosts.is_empty() { former.hosts } else { hosts };
             }

@@ -3,13 +3,15 @@
 use super::output::{OutputTable, say};
 use super::trust::{BoundChannel, tls_config};
 use super::{CommonArgs, exit, progress};
+use crate::failure::CommandFailure;
 use anyhow::{anyhow, bail};
 use clap::Args;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use quorate_admin::result::ColumnType;
-use quorate_admin::{INCOMPLETE_AUDIT, STALE_MAP, parser, socket};
+use quorate_admin::{parser, socket};
 use quorate_config::{Config, DEFAULT_RUN_DIR};
+use quorate_model::notice_tag::NoticeTag;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use std::io::ErrorKind;
@@ -72,7 +74,7 @@ impl AdminConnection {
         let run_dir = Config::load(config).map_or(DEFAULT_RUN_DIR.into(), |config| config.run_dir);
         let path = socket::path(&run_dir);
         let unreached = |why: &dyn std::fmt::Display, hint: &str| {
-            exit::with(exit::UNREACHED, format!("no node answers at {}: {why}; hint: {hint}", path.display()))
+            exit::with_hint(exit::UNREACHED, format!("no node answers at {}: {why}", path.display()), hint)
         };
         let stream = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
             ErrorKind::PermissionDenied => {
@@ -91,7 +93,11 @@ impl AdminConnection {
     async fn open_url(url: &str, ca_file: Option<&Path>) -> anyhow::Result<AdminConnection> {
         // The parser's error could repeat the password.
         let mut login: tokio_postgres::Config = url.parse().map_err(|_| {
-            exit::with(exit::USAGE, "--url is not valid; hint: write postgresql://admin@HOST:6532, and use --ca-file to verify the server")
+            exit::with_hint(
+                exit::USAGE,
+                "--url is not valid",
+                "write postgresql://admin@HOST:6532, and use --ca-file to verify the server",
+            )
         })?;
         if login.get_user().is_none() {
             login.user("admin");
@@ -101,10 +107,7 @@ impl AdminConnection {
         }
         if login.get_password().is_none() {
             let hint = "set PGPASSWORD; that of admin is in /etc/quorate/admin.password on the nodes";
-            return Err(exit::with(
-                exit::USAGE,
-                format!("--url needs the admin port's password; hint: {hint}"),
-            ));
+            return Err(exit::with_hint(exit::USAGE, "--url needs the admin port's password", hint));
         }
         let tls = TlsConnector::from(Arc::new(tls_config(ca_file)?));
         let mut errors = Vec::new();
@@ -147,12 +150,16 @@ impl AdminConnection {
         tokio::spawn(async move {
             let mut messages = futures::stream::poll_fn(|context| connection.poll_message(context));
             while let Some(Ok(AsyncMessage::Notice(notice))) = messages.next().await {
-                let is_doubtful =
-                    [STALE_MAP, INCOMPLETE_AUDIT].iter().any(|start| notice.message().starts_with(start));
+                let tag = NoticeTag::from_fields(notice.message(), notice.detail());
+                let is_doubtful = matches!(tag, Some(NoticeTag::StaleMap | NoticeTag::IncompleteAudit));
                 stale.fetch_or(is_doubtful, Ordering::Relaxed);
                 if quiet.load(Ordering::Relaxed)
-                    || notice.severity() == "NOTICE"
-                        && (terse.load(Ordering::Relaxed) || progress::show(notice.message()))
+                    || notice.severity() == "NOTICE" && terse.load(Ordering::Relaxed)
+                {
+                    continue;
+                }
+                if let Some(NoticeTag::StepsLeft(left)) = tag
+                    && progress::show(left, notice.message())
                 {
                     continue;
                 }
@@ -266,13 +273,18 @@ fn typed(text: Option<&str>, kind: Option<ColumnType>) -> Value {
 fn explain(error: tokio_postgres::Error) -> anyhow::Error {
     let Some(refusal) = error.as_db_error() else {
         let hint = "what was begun goes on; \"quorate nodes\" and SHOW OPERATIONS show the outcome";
-        return exit::with(exit::UNKNOWN_OUTCOME, format!("the connection was lost: {error}; hint: {hint}"));
+        return exit::with_hint(exit::UNKNOWN_OUTCOME, format!("the connection was lost: {error}"), hint);
     };
     let code = match refusal.code().code() {
         "57P03" => exit::NO_MAJORITY,
         "08007" | "57P01" => exit::UNKNOWN_OUTCOME,
         _ => exit::FAILED,
     };
-    let hint = refusal.hint().map(|hint| format!("; hint: {hint}")).unwrap_or_default();
-    exit::with(code, format!("{} ({}){hint}", refusal.message(), refusal.code().code()))
+    CommandFailure {
+        message: format!("{} ({})", refusal.message(), refusal.code().code()),
+        hint: refusal.hint().map(str::to_owned),
+        sqlstate: Some(refusal.code().clone()),
+        status: Some(code),
+    }
+    .into()
 }

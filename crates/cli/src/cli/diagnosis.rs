@@ -3,7 +3,8 @@
 use super::client::{AdminConnection, ClientArgs};
 use super::orders::{DatabaseArgument, clause, database};
 use super::output::{OutputTable, print, printable, say};
-use super::{exit, status};
+use super::{exit, progress, status};
+use crate::failure::has_sqlstate;
 use anyhow::Context;
 use clap::Args;
 use futures::{Stream, StreamExt, stream};
@@ -17,6 +18,7 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
+use tokio_postgres::error::SqlState;
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
@@ -98,7 +100,7 @@ impl ReportFile {
     /// What is missing leaves an empty table. A role that does not suffice is an error.
     fn take(&mut self, statement: &str, answer: anyhow::Result<OutputTable>) -> anyhow::Result<OutputTable> {
         match answer {
-            Err(error) if error.to_string().contains("(42501)") => Err(error),
+            Err(error) if has_sqlstate(&error, &SqlState::INSUFFICIENT_PRIVILEGE) => Err(error),
             Err(error) => {
                 self.missing.push(format!("{statement}: {error:#}"));
                 Ok(OutputTable::default())
@@ -144,7 +146,7 @@ fn answers<'a>(
         anyhow::Ok(table)
     };
     let answers = stream::iter(statements).map(ask).buffered(STATEMENTS_AT_ONCE).enumerate();
-    Box::pin(answers.inspect(|(at, _)| progress(statements.len() - at, &statements[*at])))
+    Box::pin(answers.inspect(|(at, _)| _ = progress::show(statements.len() - at, &statements[*at])))
 }
 
 async fn collect(client: &ClientArgs, report: &mut ReportFile) -> anyhow::Result<()> {
@@ -194,8 +196,4 @@ fn hide_custom_parameters(table: &mut OutputTable) {
             row[value] = parameter_value(name, text, OperatorRole::Viewer).into();
         }
     }
-}
-
-fn progress(left: usize, doing: &str) {
-    super::progress::show(&format!("{left} left; {doing}"));
 }

@@ -1,5 +1,7 @@
 //! Exit statuses. Scripts depend on them.
 
+use crate::failure::{CommandFailure, hinted};
+
 pub const FAILED: u8 = 1;
 pub const USAGE: u8 = 2;
 pub const NO_MAJORITY: u8 = 3;
@@ -31,13 +33,15 @@ pub const EXIT_CODES: [(u8, &str); 8] = [
 ];
 
 /// An error with another status than [`FAILED`]. Its text is empty if the output has said it all.
-#[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-pub struct ExitError {
-    pub code: u8,
-    text: String,
+pub fn with(code: u8, text: impl std::fmt::Display) -> anyhow::Error {
+    CommandFailure { message: format!("{text:#}"), status: Some(code), ..CommandFailure::default() }.into()
 }
 
-pub fn with(code: u8, text: impl std::fmt::Display) -> anyhow::Error {
-    ExitError { code, text: format!("{text:#}") }.into()
+pub fn with_hint(code: u8, message: impl Into<String>, hint: impl Into<String>) -> anyhow::Error {
+    with_error(code, hinted(message, hint))
+}
+
+/// Gives an error another status, and keeps its other fields.
+pub fn with_error(code: u8, error: anyhow::Error) -> anyhow::Error {
+    CommandFailure { status: Some(code), ..CommandFailure::of(&error) }.into()
 }

@@ -22,10 +22,7 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
     let (is_ok, body) =
         http::get(port, if args.live { "/livez" } else { "/healthz" }).await.map_err(|error| {
             let hint = "start it with \"systemctl start quorate\"; \"journalctl -u quorate\" shows its log";
-            exit::with(
-                exit::UNREACHED,
-                format!("the daemon does not answer at {port}: {error}; hint: {hint}"),
-            )
+            exit::with_hint(exit::UNREACHED, format!("the daemon does not answer at {port}: {error}"), hint)
         })?;
     let body: Value = serde_json::from_str(&body).unwrap_or_default();
     let state = body["reason"].as_str().unwrap_or(if args.live { "alive" } else { "serving" });
@@ -46,7 +43,7 @@ fn http_port(config: &Path) -> anyhow::Result<SocketAddr> {
         let port_in = |line: &str| line.parse::<toml::Table>().ok()?.get("http")?.as_str()?.parse().ok();
         let text = std::fs::read_to_string(config).unwrap_or_default();
         let Some(port) = text.lines().find_map(port_in) else {
-            return Err(exit::with(exit::UNREACHED, error));
+            return Err(exit::with_error(exit::UNREACHED, error));
         };
         say(&format!("warning: the next start would fail: {error:#}"));
         Ok(port)

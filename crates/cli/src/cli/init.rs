@@ -6,6 +6,7 @@
 use super::exit;
 use super::machine::{EmptyMachine, MachineArgs, versions, write, write_token};
 use super::output::say;
+use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_clock::unix_ms;
@@ -88,7 +89,12 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     // After the cluster exists, so that no machine gets the token of an attempt that is repeated.
     let (argument, shown) = match &args.token_file {
         Some(path) => {
-            write_token(path, &token.reveal()).context("the cluster was made, but not its token; hint: start the daemon and run \"quorate token create\"")?;
+            write_token(path, &token.reveal()).map_err(|error| {
+                hinted(
+                    format!("the cluster was made, but not its token: {error:#}"),
+                    "start the daemon and run \"quorate token create\"",
+                )
+            })?;
             (format!("--token-file {}", path.display()), None)
         }
         // Brackets mean something to a shell.
@@ -184,9 +190,10 @@ fn own_address() -> anyhow::Result<IpAddr> {
             } else {
                 format!("the addresses {}", all.join(", "))
             };
-            bail!(
-                "this machine has {has}; hint: give --advertise with the name or address by which other nodes reach it"
-            )
+            bail!(hinted(
+                format!("this machine has {has}"),
+                "give --advertise with the name or address by which other nodes reach it"
+            ))
         }
     }
 }

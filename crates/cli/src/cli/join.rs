@@ -8,7 +8,8 @@ use super::exit;
 use super::machine::{ConfigDraft, EmptyMachine, MachineArgs, versions, write};
 use super::output::say;
 use super::port_checks::check_ports;
-use anyhow::{Context, anyhow, bail, ensure};
+use crate::failure::{add_hint, hinted};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_clock::unix_ms;
@@ -84,10 +85,10 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     if let Some(other) =
         members().find(|member| member.answers && member.record.peer == advertise.to_string())
     {
-        bail!(
-            "{} has the address {advertise} already; hint: give this machine's own with --advertise",
-            other.record.name
-        );
+        bail!(hinted(
+            format!("{} has the address {advertise} already", other.record.name),
+            "give this machine's own with --advertise"
+        ));
     }
     check_ports(&applicant, &draft.config, members().collect()).await?;
 
@@ -103,21 +104,19 @@ pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
             return Err(most_telling(&[error]));
         }
         Err(why) => {
-            return Err(exit::with(
+            return Err(exit::with_hint(
                 exit::UNKNOWN_OUTCOME,
-                format!("the join is unfinished: {why}; hint: repeat this command"),
+                format!("the join is unfinished: {why}"),
+                "repeat this command",
             ));
         }
     };
     failpoint::hit_named("join::after_admission");
     let draft =
         draft.with("id", i64::try_from(welcome.id.0)?)?.with("admin.user", welcome.admin_user.clone())?;
-    store(&draft, &welcome, members()).and_then(|()| machine.finish(&draft)).map_err(|error| {
-        anyhow!(
-            "the join is unfinished: {}; hint: repeat this command",
-            format!("{error:#}").replace("; hint: ", "; ")
-        )
-    })?;
+    store(&draft, &welcome, members())
+        .and_then(|()| machine.finish(&draft))
+        .map_err(|error| add_hint(error.context("the join is unfinished"), "repeat this command"))?;
 
     let config = &draft.config;
     let domains: BTreeSet<_> =
@@ -155,9 +154,12 @@ fn read_token(typed: Option<String>, file: Option<&Path>) -> anyhow::Result<Join
         }
         (typed, _) => typed.unwrap_or_default(),
     };
-    JoinToken::parse(&text).context(
-        "the token is damaged or incomplete; hint: copy all of it, from \"q1.\" on; \"quorate token create\" on any node makes a new one",
-    )
+    JoinToken::parse(&text).ok_or_else(|| {
+        hinted(
+            "the token is damaged or incomplete",
+            "copy all of it, from \"q1.\" on; \"quorate token create\" on any node makes a new one",
+        )
+    })
 }
 
 /// Asks all addresses at once, since some may be of lost machines.
@@ -191,10 +193,10 @@ fn take_place(args: &mut JoinArgs, outline: &ClusterOutline) -> anyhow::Result<O
             None
         }
         (Some(name), None) => {
-            Some(named(name).or_else(|| named(&name.to_ascii_lowercase())).with_context(|| {
-                format!(
-                    "{} has no node \"{name}\" to replace; hint: \"quorate nodes\" on any node lists them",
-                    outline.name
+            Some(named(name).or_else(|| named(&name.to_ascii_lowercase())).ok_or_else(|| {
+                hinted(
+                    format!("{} has no node \"{name}\" to replace", outline.name),
+                    "\"quorate nodes\" on any node lists them",
                 )
             })?)
         }
@@ -209,8 +211,12 @@ fn take_place(args: &mut JoinArgs, outline: &ClusterOutline) -> anyhow::Result<O
     let name = args.machine.name()?;
     ensure!(
         named(&name).is_none_or(|taken| Some(taken.id) == own.or(old).map(|record| record.id)),
-        "{} has a node named {name} already; hint: if this machine takes its place, add --replace {name}; otherwise give another --node-name",
-        outline.name
+        hinted(
+            format!("{} has a node named {name} already", outline.name),
+            format!(
+                "if this machine takes its place, add --replace {name}; otherwise give another --node-name"
+            )
+        )
     );
     Ok(old.map(|record| record.id))
 }
@@ -225,10 +231,15 @@ fn check_clock(Sponsor { node, outline, answered_ms, .. }: &Sponsor) -> anyhow::
     let date = quorate_admin::timestamp::iso8601;
     ensure!(
         difference <= MAX_CLOCK_DIFFERENCE_MS,
-        "the clocks differ by {}: it is {} here and {} on {name}; hint: set the wrong one, as by \"timedatectl set-ntp true\"",
-        humantime::format_duration(Duration::from_secs(difference / 1000)),
-        date(*answered_ms),
-        date(outline.now_ms)
+        hinted(
+            format!(
+                "the clocks differ by {}: it is {} here and {} on {name}",
+                humantime::format_duration(Duration::from_secs(difference / 1000)),
+                date(*answered_ms),
+                date(outline.now_ms)
+            ),
+            "set the wrong one, as by \"timedatectl set-ntp true\""
+        )
     );
     say(&format!("clocks: this machine and {name} differ by {difference} ms"));
     Ok(())
@@ -241,11 +252,10 @@ fn check_software(installed: &Postgres, outline: &ClusterOutline) -> anyhow::Res
         .map(|member| &member.record.version)
         .min_by_key(|version| Release::of(version));
     if let Some(oldest) = oldest.filter(|version| Release::of(version) > Release::of(quorate_node::VERSION)) {
-        bail!(
-            "{} runs Quorate {oldest}, and this machine has {}; hint: install that release",
-            outline.name,
-            quorate_node::VERSION
-        );
+        bail!(hinted(
+            format!("{} runs Quorate {oldest}, and this machine has {}", outline.name, quorate_node::VERSION),
+            "install that release"
+        ));
     }
     let own: BTreeSet<u32> = installed.versions().map(|version| version.major).collect();
     let elsewhere: BTreeSet<u32> = match outline.majors_in_use.as_slice() {
@@ -254,10 +264,10 @@ fn check_software(installed: &Postgres, outline: &ClusterOutline) -> anyhow::Res
     };
     let (here, lacking) = (versions(installed), postgres::list(&elsewhere - &own));
     if let Some(newest) = elsewhere.last().filter(|_| own.is_disjoint(&elsewhere)) {
-        bail!(
-            "this machine has PostgreSQL {here}, and {} uses {lacking}; hint: install the package postgresql-{newest} or postgresql{newest}-server",
-            outline.name
-        );
+        bail!(hinted(
+            format!("this machine has PostgreSQL {here}, and {} uses {lacking}", outline.name),
+            format!("install the package postgresql-{newest} or postgresql{newest}-server")
+        ));
     }
     match lacking.is_empty() {
         true => say(&format!("PostgreSQL: {here}, with the major of the other nodes")),

@@ -3,6 +3,7 @@
 use super::output::say;
 use super::remains::{check_empty, check_unconfigured, check_unfinished, unfinished_marker};
 use super::{CommonArgs, exit};
+use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_config::address::{DEFAULT_PEER_PORT, HostPort};
@@ -76,7 +77,7 @@ impl MachineArgs {
             || fs::read_to_string("/proc/sys/kernel/hostname").ok()?.split('.').next().map(str::to_owned);
         let name = self.node_name.clone().or_else(host).unwrap_or_default().trim().to_ascii_lowercase();
         check_node_name(&name)
-            .map_err(|error| exit::with(exit::USAGE, format!("{error}; hint: give --node-name")))?;
+            .map_err(|error| exit::with_hint(exit::USAGE, error.to_string(), "give --node-name"))?;
         Ok(name)
     }
 
@@ -240,7 +241,7 @@ impl EmptyMachine {
                 } else {
                     "give another --listen or --base-port".to_owned()
                 };
-                bail!("the {what} port {address} cannot be opened: {error}; hint: {hint}");
+                bail!(hinted(format!("the {what} port {address} cannot be opened: {error}"), hint));
             }
         }
         let (client, admin, http, peer) =
@@ -358,13 +359,13 @@ pub fn write_token(path: &Path, token: &str) -> anyhow::Result<()> {
 }
 
 fn unwritable(path: &Path, error: io::Error) -> anyhow::Error {
-    let hint = match error.kind() {
+    let message = format!("{} cannot be written: {error}", path.display());
+    match error.kind() {
         ErrorKind::PermissionDenied => {
-            "; hint: use sudo, or give --config, --data-dir and --run-dir of your own"
+            hinted(message, "use sudo, or give --config, --data-dir and --run-dir of your own")
         }
-        _ => "",
-    };
-    anyhow::anyhow!("{} cannot be written: {error}{hint}", path.display())
+        _ => anyhow::Error::msg(message),
+    }
 }
 
 /// `15.18, 17.2`

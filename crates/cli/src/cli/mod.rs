@@ -29,8 +29,8 @@ mod units;
 mod upgrade;
 
 use crate::demo;
+use crate::failure::CommandFailure;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use exit::ExitError;
 use output::{OutputArgs, say};
 use quorate_node::telemetry;
 use statements::about;
@@ -155,13 +155,14 @@ pub fn main() -> ExitCode {
     let outcome = run(Cli::parse().command);
     progress::clear();
     let Err(error) = outcome else { return ExitCode::SUCCESS };
-    let text = format!("{error:#}");
-    match text.split_once("; hint: ") {
-        Some((message, hint)) => say(&format!("error: {message}\nhint: {hint}")),
-        None if text.is_empty() => {}
-        None => say(&format!("error: {text}")),
+    let CommandFailure { message, hint, status, .. } = CommandFailure::of(&error);
+    if !message.is_empty() {
+        say(&format!("error: {message}"));
     }
-    ExitCode::from(error.downcast_ref::<ExitError>().map_or(exit::FAILED, |error| error.code))
+    if let Some(hint) = hint {
+        say(&format!("hint: {hint}"));
+    }
+    ExitCode::from(status.unwrap_or(exit::FAILED))
 }
 
 fn run(command: CliCommand) -> anyhow::Result<()> {

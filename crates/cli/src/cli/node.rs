@@ -2,6 +2,7 @@
 
 use super::exit::{self, BAD_CONFIG};
 use super::remains::unfinished_marker;
+use crate::failure::hinted;
 use clap::Args;
 use quorate_config::{Config, DEFAULT_PATH};
 use quorate_node::app::{self, CONTROL_THREADS, FirstDatabase, Unstartable};
@@ -31,7 +32,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<()> {
         return supervise(seconds);
     }
     raise_descriptor_limit();
-    let config = load(&args.config).map_err(|error| exit::with(BAD_CONFIG, error))?;
+    let config = load(&args.config).map_err(|error| exit::with_error(BAD_CONFIG, error))?;
     let password = std::env::var("QUORATE_PASSWORD").ok();
     let first = args
         .create_database
@@ -76,7 +77,7 @@ pub fn load(path: &Path) -> anyhow::Result<Config> {
             true => "an init or join on this machine is unfinished; repeat that command",
             false => "\"quorate init\" makes a cluster, and \"quorate join\" adds this machine to one",
         };
-        anyhow::bail!("{} does not exist; hint: {hint}", path.display());
+        anyhow::bail!(hinted(format!("{} does not exist", path.display()), hint));
     }
     Ok(Config::load(path)?)
 }

@@ -152,9 +152,10 @@ fn confirm(loss: &str, name: &str, yes: Option<&str>) -> anyhow::Result<()> {
     }
     match typed.trim() == name {
         true => Ok(()),
-        false => Err(exit::with(
+        false => Err(exit::with_hint(
             exit::USAGE,
-            format!("nothing was changed; hint: {loss} Confirm with --yes {name}"),
+            "nothing was changed",
+            format!("{loss} Confirm with --yes {name}"),
         )),
     }
 }

@@ -75,7 +75,12 @@ impl OutputRecord {
 
     /// `-` for NULL.
     pub fn text(&self, column: &str) -> &str {
-        self.value(column).and_then(Value::as_str).unwrap_or("-")
+        self.optional_text(column).unwrap_or("-")
+    }
+
+    /// `None` for NULL, and for a column that the node's release lacks.
+    pub fn optional_text(&self, column: &str) -> Option<&str> {
+        self.value(column).and_then(Value::as_str)
     }
 
     pub fn number(&self, column: &str) -> Option<f64> {

@@ -3,6 +3,7 @@
 
 use super::applicant::{JoinError, JoiningMachine, most_telling};
 use super::output::say;
+use crate::failure::hinted;
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt};
 use quorate_config::Config;
@@ -111,9 +112,10 @@ async fn check(
     let (tcp_error, udp_arrived) = match answer.map(|reply| reply.response) {
         Ok(found) => found,
         Err(JoinError::Call(_, error)) => {
-            bail!(
-                "this machine does not reach {name} at {theirs} by TCP: {error}; hint: open that port for TCP and UDP"
-            )
+            bail!(hinted(
+                format!("this machine does not reach {name} at {theirs} by TCP: {error}"),
+                "open that port for TCP and UDP"
+            ))
         }
         Err(error) => return Err(most_telling(&[error])),
     };
@@ -122,20 +124,25 @@ async fn check(
         timeout(ARRIVAL_LIMIT, arrivals.wait_for(|all| all.contains(&expected))).await.is_ok()
     };
     if tcp_error.is_some() || !has_arrived(Protocol::Tcp).await {
-        bail!(
-            "{name} does not reach this machine at {ours} by TCP: {}; hint: open that port for TCP and UDP, or give the right address with --advertise",
-            tcp_error.as_deref().unwrap_or("another machine or program answers there")
-        );
+        bail!(hinted(
+            format!(
+                "{name} does not reach this machine at {ours} by TCP: {}",
+                tcp_error.as_deref().unwrap_or("another machine or program answers there")
+            ),
+            "open that port for TCP and UDP, or give the right address with --advertise"
+        ));
     }
     if !udp_arrived {
-        bail!(
-            "this machine does not reach {name} at {theirs} by UDP; hint: open that port for UDP as well as TCP"
-        );
+        bail!(hinted(
+            format!("this machine does not reach {name} at {theirs} by UDP"),
+            "open that port for UDP as well as TCP"
+        ));
     }
     if !has_arrived(Protocol::Udp).await {
-        bail!(
-            "{name} does not reach this machine at {ours} by UDP; hint: open that port for UDP as well as TCP"
-        );
+        bail!(hinted(
+            format!("{name} does not reach this machine at {ours} by UDP"),
+            "open that port for UDP as well as TCP"
+        ));
     }
     Ok(format!("ports: {name} at {theirs} and this machine at {ours} reach each other by TCP and UDP"))
 }

@@ -1,5 +1,6 @@
 //! Finds what an earlier cluster has left on a machine. `init` and `join` never overwrite it.
 
+use crate::failure::hinted;
 use anyhow::bail;
 use quorate_config::Config;
 use quorate_node::directory::stored::StoredMembers;
@@ -18,10 +19,10 @@ pub fn check_unfinished(config: &Path, command: &str) -> anyhow::Result<bool> {
     let marker = unfinished_marker(config);
     let Ok(text) = std::fs::read_to_string(&marker) else { return Ok(false) };
     match text.split_whitespace().nth(1) {
-        Some(other) if other != command => bail!(
-            "\"quorate {other}\" is unfinished on this machine; hint: repeat it, or delete {} and the keys beside it to start anew",
-            marker.display()
-        ),
+        Some(other) if other != command => bail!(hinted(
+            format!("\"quorate {other}\" is unfinished on this machine"),
+            format!("repeat it, or delete {} and the keys beside it to start anew", marker.display())
+        )),
         _ => Ok(true),
     }
 }
@@ -32,19 +33,23 @@ pub fn check_unconfigured(path: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let Ok(config) = Config::load(path) else {
-        bail!("{} exists already; hint: move it away if this machine is to start anew", path.display())
+        bail!(hinted(
+            format!("{} exists already", path.display()),
+            "move it away if this machine is to start anew"
+        ))
     };
     let cluster = config
         .cluster_name
         .or(config.cluster)
         .map_or("a cluster".to_owned(), |name| format!("cluster {name}"));
-    bail!(
-        "this machine is node {} of {cluster} already ({}); hint: start it with \"systemctl start quorate\". To use the \
+    bail!(hinted(
+        format!("this machine is node {} of {cluster} already ({})", config.name, path.display()),
+        format!(
+            "start it with \"systemctl start quorate\". To use the \
          machine anew, remove the node from its cluster, then delete that file, the keys beside it and the contents of {}",
-        config.name,
-        path.display(),
-        config.data_dir.display()
-    )
+            config.data_dir.display()
+        )
+    ))
 }
 
 /// Refuses data and keys that the new node would take for its own. A map is allowed if an unfinished command made it.
@@ -56,16 +61,19 @@ pub fn check_empty(config: &Config, is_resumed: bool) -> anyhow::Result<()> {
     if has_entries(&data.join("replicas")) || (has_entries(&data.join("map")) && !is_own_map) {
         let id = std::fs::read_to_string(data.join("replicas/cluster")).ok().map(|id| id.trim().to_owned());
         let name = StoredMembers::load(data).cluster_name.or(id);
-        bail!(
-            "{} holds the data of {}; hint: move or delete its contents if they are no longer needed, or give another --data-dir",
-            data.display(),
-            name.map_or("another cluster".to_owned(), |name| format!("cluster {name}"))
-        );
+        bail!(hinted(
+            format!(
+                "{} holds the data of {}",
+                data.display(),
+                name.map_or("another cluster".to_owned(), |name| format!("cluster {name}"))
+            ),
+            "move or delete its contents if they are no longer needed, or give another --data-dir"
+        ));
     }
     let keys = [&config.cluster_key_file, &config.admin.password_file].into_iter().find(|path| path.exists());
     match keys.or(Some(&config.tls_dir).filter(|directory| has_entries(directory))) {
         Some(path) if !is_resumed => {
-            bail!("{} is left from another cluster; hint: move or delete it", path.display())
+            bail!(hinted(format!("{} is left from another cluster", path.display()), "move or delete it"))
         }
         _ => Ok(()),
     }

@@ -38,25 +38,29 @@ pub async fn run(StatusArgs { verbose, client }: StatusArgs) -> anyhow::Result<(
 /// `prod is healthy: 5 nodes in …`
 fn headline(cluster: &OutputRecord) -> String {
     let verb = if cluster.text("state") == "no majority" { "has" } else { "is" };
-    let detail = cluster.text("detail").trim_start_matches("waiting for a majority: ");
+    let detail = cluster.text("detail");
     format!("{} {verb} {}: {detail}", cluster.text("name"), cluster.text("state"))
 }
 
 pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> String {
     let of = |subject| Vec::from_iter(status.iter().filter(move |row| row.text("subject") == subject));
-    let (nodes, databases) = (of("node"), of("database"));
-    let (max_nodes, max_databases) =
-        if verbose { (usize::MAX, usize::MAX) } else { (MAX_NODES, MAX_DATABASES) };
+    let nodes = of("node");
+    let databases = of("database");
+    let operations = of("operation");
+    let max_nodes = if verbose { usize::MAX } else { MAX_NODES };
+    let max_databases = if verbose { usize::MAX } else { MAX_DATABASES };
     let more = |all: usize, shown: usize| {
         (all > shown).then(|| format!("… and {} more: quorate status -v", all - shown))
     };
 
     let mut lines = Vec::from_iter(status.first().map(headline));
-    lines.extend(nodes.iter().take(max_nodes).map(|node| {
-        let mark = if node.text("severity") == "note" { '-' } else { '!' };
-        format!("{mark} {} is {}: {}", node.text("name"), node.text("state"), node.text("detail"))
-    }));
-    lines.extend(more(nodes.len(), max_nodes));
+    for rows in [&nodes, &operations] {
+        lines.extend(rows.iter().take(max_nodes).map(|row| {
+            let mark = if row.text("severity") == "note" { '-' } else { '!' };
+            format!("{mark} {} is {}: {}", row.text("name"), row.text("state"), row.text("detail"))
+        }));
+        lines.extend(more(rows.len(), max_nodes));
+    }
 
     let mut load = Vec::from_iter(load);
     if load.len() > max_nodes {
@@ -72,10 +76,7 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
             .iter()
             .take(max_databases)
             .map(|row| columns.map(|name| row.text(name).to_owned()).into());
-        lines.extend([
-            String::new(),
-            table(&["database", "state", "primary", "copies", "what it waits for"], rows),
-        ]);
+        lines.extend([String::new(), table(&["database", "state", "primary", "copies", "detail"], rows)]);
         lines.extend(more(databases.len(), max_databases));
     }
     let geo = of("geo");
@@ -86,7 +87,30 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
         lines.extend([String::new(), table(&["in two regions", "state", "copies", "detail"], rows)]);
         lines.extend(more(geo.len(), max_databases));
     }
+    let listed =
+        [(&nodes, max_nodes), (&operations, max_nodes), (&databases, max_databases), (&geo, max_databases)];
+    let listed = listed.into_iter().flat_map(|(rows, max)| rows.iter().copied().take(max));
+    lines.extend(next_steps(status.first().into_iter().chain(listed)));
     printable(&lines.join("\n"))
+}
+
+/// Each step once, after the names that it is for. A node of 0.9 sends no steps.
+fn next_steps<'a>(problems: impl Iterator<Item = &'a OutputRecord>) -> Vec<String> {
+    let mut steps: Vec<(&str, Vec<&str>)> = Vec::new();
+    for problem in problems {
+        let Some(step) = problem.optional_text("next_step") else { continue };
+        let name = problem.text("name");
+        match steps.iter_mut().find(|(known, _)| *known == step) {
+            Some((_, names)) if names.last() == Some(&name) => {}
+            Some((_, names)) => names.push(name),
+            None => steps.push((step, vec![name])),
+        }
+    }
+    if steps.is_empty() {
+        return Vec::new();
+    }
+    let rows = steps.into_iter().map(|(step, names)| format!("  {}: {step}", names.join(", ")));
+    [String::new(), "Next steps:".to_owned()].into_iter().chain(rows).collect()
 }
 
 fn node_row(row: &OutputRecord) -> Vec<String> {
@@ -102,4 +126,32 @@ fn node_row(row: &OutputRecord) -> Vec<String> {
 fn table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows = rows.map(|row| row.into_iter().map(Value::String).collect()).collect();
     OutputTable { columns: titles.iter().map(|title| (*title).to_owned()).collect(), rows }.to_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The page from a node that sends this many of the columns.
+    fn page_with(column_count: usize) -> String {
+        let columns = ["subject", "name", "severity", "state", "detail", "code", "next_step"];
+        let rows = [
+            ["cluster", "prod", "degraded", "degraded", "3 nodes", "", ""],
+            ["database", "s.a", "degraded", "open", "It waits.", "copies_missing", "Start n3."],
+            ["database", "s.b", "degraded", "open", "It waits.", "copies_missing", "Start n3."],
+        ];
+        let records = rows.map(|row| {
+            let cells = columns
+                .into_iter()
+                .map(str::to_owned)
+                .zip(row.map(|text| if text.is_empty() { Value::Null } else { text.into() }));
+            OutputRecord(cells.take(column_count).collect())
+        });
+        page(&records, &[], false)
+    }
+
+    #[test]
+    fn a_step_is_printed_once_and_only_if_the_node_sends_it() {
+        assert_eq!(page_with(7), page_with(5) + "\n\nNext steps:\n  s.a, s.b: Start n3.");
+    }
 }

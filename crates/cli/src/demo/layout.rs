@@ -8,7 +8,8 @@
 //! DIR/demo.json           written when all is ready
 //! ```
 
-use anyhow::{Context, bail, ensure};
+use crate::failure::hinted;
+use anyhow::{bail, ensure};
 use quorate_config::{
     AdminConfig, Config, LimitsConfig, Listen, Peer, ThrottleConfig, Timings, TlsConfig, hex,
 };
@@ -45,7 +46,7 @@ pub fn default_directory() -> anyhow::Result<PathBuf> {
     if let Some(data) = std::env::var_os("XDG_DATA_HOME") {
         return Ok(PathBuf::from(data).join("quorate/demo"));
     }
-    let home = std::env::var_os("HOME").context("HOME is not set; hint: give --dir")?;
+    let home = std::env::var_os("HOME").ok_or_else(|| hinted("HOME is not set", "give --dir"))?;
     Ok(PathBuf::from(home).join(".local/share/quorate/demo"))
 }
 
@@ -61,7 +62,7 @@ impl DemoLayout {
         let used = directory.is_dir() && fs::read_dir(directory)?.next().is_some();
         ensure!(
             !used || mark.exists(),
-            "the directory is not empty and not a demo's; hint: give another --dir"
+            hinted("the directory is not empty and not a demo's", "give another --dir")
         );
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o755).create(directory)?;
@@ -105,7 +106,10 @@ impl DemoLayout {
                 let kept = Config::load(&path)?;
                 ensure!(
                     kept.listen.client == config.listen.client && kept.peers.len() == config.peers.len(),
-                    "this demo was made with other ports or another number of nodes; hint: use the same options, or --fresh"
+                    hinted(
+                        "this demo was made with other ports or another number of nodes",
+                        "use the same options, or --fresh"
+                    )
                 );
             } else {
                 fs::write(&path, toml::to_string_pretty(config)?)?;
@@ -119,7 +123,7 @@ impl DemoLayout {
         let removed: Vec<NodeId> =
             nodes.iter().flat_map(|c| StoredMembers::load(&c.data_dir).book.removed).collect();
         nodes.retain(|config| !removed.contains(&NodeId(config.id)));
-        ensure!(!nodes.is_empty(), "all nodes of this demo were removed; hint: give --fresh");
+        ensure!(!nodes.is_empty(), hinted("all nodes of this demo were removed", "give --fresh"));
         Ok(DemoLayout { directory: directory.to_owned(), nodes, _lock: lock })
     }
 
@@ -175,7 +179,10 @@ fn check_ports(nodes: &[Config], hint: &str) -> anyhow::Result<()> {
     for config in nodes {
         for (what, address) in config.listen.ports() {
             if let Err(error) = TcpListener::bind(address) {
-                bail!("the {what} port {address} of {} cannot be opened: {error}; hint: {hint}", config.name);
+                bail!(hinted(
+                    format!("the {what} port {address} of {} cannot be opened: {error}", config.name),
+                    hint
+                ));
             }
         }
     }
@@ -242,9 +249,10 @@ fn lock_marker(mark: &Path) -> anyhow::Result<File> {
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            bail!(
-                "a demo runs here already; hint: end it first (Ctrl-C), or give another --dir and --base-port"
-            )
+            bail!(hinted(
+                "a demo runs here already",
+                "end it first (Ctrl-C), or give another --dir and --base-port"
+            ))
         }
         Err(error) => return Err(std::io::Error::from(error).into()),
     }

@@ -6,6 +6,7 @@ mod nodes;
 mod regions;
 mod setup;
 
+use crate::failure::hinted;
 use anyhow::Context;
 use clap::Args;
 use layout::DemoLayout;
@@ -63,7 +64,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     );
     anyhow::ensure!(
         options.nodes >= 3 || (options.nodes, options.regions) == (1, 1),
-        "a database needs three nodes; hint: or give --nodes 1, for one copy in one region"
+        hinted("a database needs three nodes", "or give --nodes 1, for one copy in one region")
     );
     Postgres::locate(None)?;
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
@@ -118,11 +119,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         ready = tokio::time::timeout(START_LIMIT, ready) => match ready {
             Ok(ready) => ready,
-            Err(_) => Err(anyhow::anyhow!(
-                "the demo was not ready after {} s; hint: see the nodes' logs, {}/n*/log",
-                START_LIMIT.as_secs(),
-                layouts[0].directory.display()
-            )),
+            Err(_) => Err(hinted(format!("the demo was not ready after {} s", START_LIMIT.as_secs()), format!("see the nodes' logs, {}/n*/log", layouts[0].directory.display()))),
         },
         _ = interrupt.recv() => Ok(false),
         _ = terminate.recv() => Ok(false),

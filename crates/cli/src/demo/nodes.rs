@@ -2,6 +2,7 @@
 
 use super::layout::DemoLayout;
 use super::leftovers::{POLL, STOP_LIMIT, is_quorate};
+use crate::failure::hinted;
 use anyhow::{Context, bail};
 use quorate_node::pid_file::pid_line;
 use rustix::process::{Pid, Signal, kill_process};
@@ -78,13 +79,15 @@ impl DemoNodes {
                     let log = ended.home.join("log");
                     let text = fs::read_to_string(&log).unwrap_or_default();
                     let last: Vec<&str> = text.lines().rev().take(3).collect();
-                    bail!(
-                        "{} ended ({}): {}; hint: see {}",
-                        ended.name,
-                        ended.status,
-                        last.into_iter().rev().collect::<Vec<_>>().join(" | "),
-                        log.display()
-                    );
+                    bail!(hinted(
+                        format!(
+                            "{} ended ({}): {}",
+                            ended.name,
+                            ended.status,
+                            last.into_iter().rev().collect::<Vec<_>>().join(" | ")
+                        ),
+                        format!("see {}", log.display())
+                    ));
                 }
                 tokio::time::sleep(POLL).await;
             }

@@ -6,6 +6,7 @@ mod configuration;
 mod errors;
 mod metrics;
 mod page;
+mod problems;
 mod settings;
 mod source;
 mod statements;

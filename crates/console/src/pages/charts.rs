@@ -50,10 +50,10 @@ pub fn line(title: &str, values: &[f64], show: impl Fn(f64) -> String) -> Markup
     }
 }
 
-/// From the column `steps` of `SHOW EVENTS`.
+/// Each step with its milliseconds, from the column `steps_us` of `SHOW EVENTS`.
 fn read_steps(text: &str) -> Vec<(&str, f64)> {
-    let steps = text.split(", ").filter_map(|step| step.strip_suffix(" ms")?.rsplit_once(' '));
-    steps.filter_map(|(name, ms)| Some((name, ms.parse().ok()?))).collect()
+    let steps = text.split(',').filter_map(|step| step.split_once('='));
+    steps.filter_map(|(name, micros)| Some((name, micros.parse::<f64>().ok()? / 1e3))).collect()
 }
 
 /// The steps of a failover, in proportion. The style sheet has a colour for each name.
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn steps_follow_each_other_in_proportion() {
-        let bar = steps("detect 30.0 ms, fence 10.0 ms").into_string();
+        let bar = steps("detect=30000,fence=10000").into_string();
         assert!(
             bar.contains(r#"x="0.0%" width="75.0%""#) && bar.contains(r#"x="75.0%" width="25.0%""#),
             "{bar}"

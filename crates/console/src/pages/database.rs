@@ -1,12 +1,11 @@
 //! How is this database?
 
-use super::advice::{explanation, next_step};
 use super::charts;
 use super::databases::health;
 use super::events::event_list;
 use super::frame::ConsolePage;
 use super::parts::{
-    action_link, amount, badge, failure, messages, node_link, problem, table, tenant_link, time,
+    action_link, amount, badge, failure, messages, node_link, problem, problem_text, table, tenant_link, time,
 };
 use super::visit::{PageVisit, quoted_database};
 use crate::answer::{AnswerRow, StatementAnswer};
@@ -146,8 +145,7 @@ pub async fn page(visit: PageVisit, Path(name): Path<String>) -> (StatusCode, Co
         }
         @if let Some(problem) = problem {
             p class={ "message " (severity) } {
-                (explanation(problem))
-                @if let Some(step) = next_step(problem) { br; strong { (step) } }
+                (problem_text(problem))
             }
         }
         @if !database.text("warning").is_empty() { p.message.degraded { (database.text("warning")) } }

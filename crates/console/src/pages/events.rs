@@ -15,7 +15,7 @@ fn event_severity(event: AnswerRow<'_>) -> &'static str {
     match event.text("event") {
         "quorum lost" | "forced recovery" => "critical",
         "failover" | "re-election" | "replica lost" | "throttled" => "degraded",
-        "order" if ["denied", "failed"].iter().any(|word| event.text("outcome").contains(word)) => "degraded",
+        "order" if event.is_true("failed") => "degraded",
         "switchover" => "note",
         _ => "",
     }
@@ -36,7 +36,7 @@ pub fn event_list<'a>(events: impl Iterator<Item = AnswerRow<'a>>) -> Markup {
                             @if event.text("database").contains('.') { (database_link(event.text("database"))) } @else { (event.text("database")) }
                             @if let Some(ms) = event.number("total_ms") { " in " strong { (readable::duration(ms)) } }
                             @if !event.text("reason").is_empty() { ": " (event.text("reason")) }
-                            (charts::steps(event.text("steps")))
+                            (charts::steps(event.text("steps_us")))
                         }
                     }
                 }

@@ -1,7 +1,6 @@
 //! The console's pages. The server renders them whole, and a short script fetches them again.
 
 mod actions;
-mod advice;
 mod charts;
 mod database;
 mod databases;

@@ -2,7 +2,9 @@
 
 use super::charts;
 use super::frame::ConsolePage;
-use super::parts::{action_link, amount, badge, counted, failure, lacks_majority, problem, table};
+use super::parts::{
+    action_link, amount, badge, counted, failure, lacks_majority, problem, problem_text, table,
+};
 use super::visit::{PageVisit, address};
 use crate::answer::{AnswerRow, StatementAnswer};
 use maud::{Markup, html};
@@ -57,7 +59,7 @@ fn card(
                 @if node.text("raft") == "leader" && !lacks_majority(status) { (badge("", "map leader")) }
                 @if let Some(problem) = problem { (badge(problem.text("severity"), problem.text("state"))) } @else { (badge("ok", node.text("state"))) }
             }
-            @if let Some(problem) = problem { p { (problem.text("detail")) } }
+            @if let Some(problem) = problem { p { (problem_text(problem)) } }
             @if !node.text("warning").is_empty() { p.quiet { (node.text("warning")) } }
             @for (label, column) in [("CPU", "cpu_percent"), ("Memory", "memory_percent"), ("Disk", "disk_percent")] {
                 (charts::meter(label, figure(column).map(|percent| percent / 100.0), &amount(figure(column), |percent| format!("{percent} %"))))

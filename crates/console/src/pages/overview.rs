@@ -1,9 +1,10 @@
 //! Is anything wrong, and what do I do?
 
-use super::advice::{explanation, next_step};
 use super::events::{event_list, operation_table};
 use super::frame::ConsolePage;
-use super::parts::{badge, counted, database_link, failure, messages, node_link, table, tenant_link};
+use super::parts::{
+    badge, counted, database_link, failure, lacks_majority, messages, node_link, table, tenant_link,
+};
 use super::visit::PageVisit;
 use crate::answer::{AnswerRow, StatementAnswer};
 use axum::http::StatusCode;
@@ -57,13 +58,21 @@ fn problem_row(row: AnswerRow<'_>) -> Markup {
     let [subject, name, severity, state] =
         ["subject", "name", "severity", "state"].map(|column| row.text(column));
     html! {
-        tr {
+        tr data-code=(row.text("code")) {
             th scope="row" {
-                @if subject == "node" { (node_link(name)) } @else if name.contains('.') { (database_link(name)) } @else { (tenant_link(name)) }
+                @match subject {
+                    "node" => { (node_link(name)) }
+                    "database" | "geo" if name.contains('.') => { (database_link(name)) }
+                    "geo" => { (tenant_link(name)) }
+                    _ => { (name) }
+                }
             }
-            td { (badge(severity, state)) }
-            td.words { (explanation(row)) }
-            td.words { (next_step(row).unwrap_or("Nothing.")) }
+            td {
+                (badge(severity, state))
+                @if !row.text("copies").is_empty() { br; span.quiet { (row.text("copies")) " copies work" } }
+            }
+            td.words { (row.text("detail")) }
+            td.words { (row.text("next_step")) }
         }
     }
 }
@@ -89,10 +98,11 @@ pub async fn page(visit: PageVisit) -> ConsolePage {
             div class={ "card verdict " (severity) } {
                 h1 { "The cluster " @if state == "no majority" { "has " } @else { "is " } (state) }
                 p { (cluster.text("detail")) }
-                @if let Some(step) = next_step(cluster) { p { strong { (step) } } }
+                @if !cluster.text("code").is_empty() { p { strong { (cluster.text("next_step")) } } }
             }
         } @else { h1 { "Overview" } }
-        (messages(&status))
+        // Without a majority, the only notice repeats the next step.
+        @if !lacks_majority(&status) { (messages(&status)) }
         (failure(&[&nodes, &databases, &availability, &operations, &events]))
         (tiles(&status, &nodes, &databases, &availability))
         @if problems > 0 {

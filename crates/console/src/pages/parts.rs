@@ -3,9 +3,10 @@
 use super::visit::{PageVisit, address};
 use crate::answer::{AnswerRow, StatementAnswer};
 use maud::{Markup, html};
+use quorate_admin::readable;
 use quorate_admin::timestamp::iso8601;
-use quorate_admin::{STALE_MAP, readable};
 use quorate_model::SqlError;
+use quorate_model::notice_tag::NoticeTag;
 
 const PAGE_ROWS: usize = 50;
 
@@ -35,7 +36,7 @@ pub fn message(of: &SqlError) -> Markup {
 
 /// A statement's notices and its error. The lack of a majority has its own banner.
 pub fn messages(answer: &StatementAnswer) -> Markup {
-    html! { @for said in answer.notices.iter().filter(|notice| !notice.message.starts_with(STALE_MAP)).chain(&answer.error) { (message(said)) } }
+    html! { @for said in answer.notices.iter().filter(|notice| NoticeTag::of(notice) != Some(NoticeTag::StaleMap)).chain(&answer.error) { (message(said)) } }
 }
 
 /// The first error, so that a list that could not be read does not pass for an empty one.
@@ -74,6 +75,11 @@ pub fn node_link(name: &str) -> Markup {
 
 pub fn action_link(action: &str, target: &str, text: &str) -> Markup {
     html! { a.button href=(address(&format!("/console/actions/{action}"), [("target", target)])) aria-label={ (text) " " (target) } { (text) } }
+}
+
+/// What a row of `SHOW STATUS` says is wrong, and its next step.
+pub fn problem_text(problem: AnswerRow<'_>) -> Markup {
+    html! { (problem.text("detail")) br; strong { (problem.text("next_step")) } }
 }
 
 /// The row of `SHOW STATUS` about a node or a database, if it has a problem.

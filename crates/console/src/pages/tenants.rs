@@ -1,10 +1,11 @@
 //! Why is this tenant slow?
 
-use super::advice::explanation;
 use super::charts;
 use super::events::event_list;
 use super::frame::ConsolePage;
-use super::parts::{amount, badge, database_link, failure, messages, node_link, table, tenant_link, time};
+use super::parts::{
+    amount, badge, database_link, failure, messages, node_link, problem_text, table, tenant_link, time,
+};
 use super::visit::{PageVisit, quoted};
 use crate::answer::{AnswerRow, StatementAnswer};
 use axum::extract::Path;
@@ -125,7 +126,7 @@ fn causes(
             }
         }
         @for problem in problems.iter().take(SHOWN) {
-            p class={ "message " (problem.text("severity")) } { (problem.text("name")) " is " (problem.text("state")) ": " (explanation(*problem)) }
+            p class={ "message " (problem.text("severity")) } { (problem.text("name")) " is " (problem.text("state")) ". " (problem_text(*problem)) }
         }
         @if incidents.is_empty() && problems.is_empty() {
             p.message.ok {

@@ -34,7 +34,7 @@ impl PartitionMap {
         let server_id =
             self.server_named(server).ok_or_else(|| CommandError::NoSuchServer(server.to_owned()))?.id;
         if self.database_named(server, &name).is_some() {
-            return Err(CommandError::AlreadyExists(format!("database \"{server}.{name}\"")));
+            return Err(CommandError::database_exists(format!("{server}.{name}")));
         }
         if let Some(most) = self.reached_limit() {
             return Err(CommandError::LimitReached(format!("this cluster holds at most {most} databases")));

@@ -84,7 +84,7 @@ impl PartitionMap {
 
     fn check_new_name(&self, database: &Database, name: &str) -> Result<(), CommandError> {
         if !self.databases.called(name, Some(database.server)).is_empty() {
-            return Err(CommandError::AlreadyExists(format!("database \"{name}\"")));
+            return Err(CommandError::database_exists(name));
         }
         match database.name == SERVER_DATABASE {
             true if name == SERVER_DATABASE => Ok(()),

@@ -38,13 +38,22 @@ pub fn server(map: &PartitionMap, name: &str) -> Result<ServerId, SqlError> {
 pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Database, SqlError> {
     server(map, &name.server)?;
     map.database_named(&name.server, &name.database).ok_or_else(|| {
-        let full = name.to_string();
-        if map.tenants.dropped.values().any(|kept| map.full_name(&kept.record) == full) {
-            return was_dropped(full);
-        }
-        let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
-        with_suggestion(CommandError::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
+        let error = SqlError::from(CommandError::NoSuchDatabase(name.to_string()));
+        SqlError { hint: database_suggestion(map, name).or(error.hint), ..error }
     })
+}
+
+/// A hint for an unknown database, if it was dropped or its name resembles a known one.
+pub fn database_suggestion(map: &PartitionMap, name: &DatabaseName) -> Option<String> {
+    if map.server_named(&name.server).is_none() {
+        return suggestion(&name.server, map.servers.values().map(|server| server.name.as_str()));
+    }
+    let full = name.to_string();
+    if map.tenants.dropped.values().any(|kept| map.full_name(&kept.record) == full) {
+        return was_dropped(full).hint;
+    }
+    let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
+    suggestion(&full, names.iter().map(String::as_str))
 }
 
 /// The error for the full name of a database that is kept after its drop.
@@ -72,8 +81,9 @@ pub fn is_repeated(map: &PartitionMap, key: Option<&String>) -> bool {
 
 fn with_suggestion<'a>(refusal: CommandError, name: &str, known: impl Iterator<Item = &'a str>) -> SqlError {
     let error = SqlError::from(refusal);
-    match closest(name, known) {
-        Some(near) => error.hint(format!("Did you mean \"{near}\"?")),
-        None => error,
-    }
+    SqlError { hint: suggestion(name, known).or(error.hint), ..error }
+}
+
+fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+    closest(name, known).map(|near| format!("Did you mean \"{near}\"?"))
 }

@@ -43,7 +43,8 @@ pub const REFUSES_LOGINS: FactKey<bool> = FactKey::new("tenant.refuses_logins");
 pub const TEMPLATE: FactKey<DatabaseId> = FactKey::new("tenant.template");
 /// Begins the database facts that hold an option of `CREATE DATABASE`.
 pub const OPTION_PREFIX: &str = "tenant.option.";
-/// In the error of a creation, it precedes PostgreSQL's objection to the options.
+/// In the error of a creation, it precedes PostgreSQL's objection to the options. Operations store it and nodes exchange it,
+/// so it must not change.
 pub const REFUSED_BY_POSTGRES: &str = "PostgreSQL refuses: ";
 /// Knows every letter. The default collation stays `C`, which sorts by code point on every node.
 pub const DEFAULT_CTYPE: &str = "C.UTF-8";

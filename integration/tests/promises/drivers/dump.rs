@@ -20,13 +20,11 @@ const LIMIT: Duration = Duration::from_secs(60);
 const WORK_LIMIT: Duration = Duration::from_secs(20);
 /// Texts that report a lost transaction, statement or session. If PostgreSQL's own error came first, they are
 /// in its DETAIL.
-const LOSS_MESSAGES: [&str; 6] = [
+const LOSS_MESSAGES: [&str; 4] = [
     "the transaction was lost with its server",
     "the session's server is gone",
     "The session held",
-    "The session may have held",
     "The session also held",
-    "The session also may have held",
 ];
 
 #[test]

@@ -65,6 +65,9 @@ pub async fn unwell(cluster: &Cluster) -> anyhow::Result<()> {
     nemesis::kill_node(cluster, lost)?;
     let waits = format!("{lost}, or a new copy from");
     until_said(cluster, "status", 1, &["is degraded", &format!("! {lost} is down"), "2/3", &waits]).await?;
+    until_said(cluster, "status", 1, &["Next steps:", &format!("quorate remove {lost}")]).await?;
+    let rows: Vec<Value> = serde_json::from_str(&quorate(cluster, "status -o json", 1).await?.out)?;
+    ensure!(rows.iter().any(|row| row["name"] == **lost && row["code"] == "node_down"), "{rows:?}");
     ensure!(quorate(cluster, "doctor", 1).await?.out.contains(&format!("{lost} does not answer")));
 
     for node in cluster.others("n1").iter().filter(|node| node.name != *lost) {

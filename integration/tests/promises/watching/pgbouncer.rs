@@ -122,7 +122,7 @@ pub async fn pause(cluster: &Cluster, mode: &str) -> anyhow::Result<()> {
         anyhow::Ok(busy.client.cancel_token().cancel_query(tokio_postgres::NoTls).await?)
     };
     let waited = async |column| number(&console, "SHOW POOLS", column).await;
-    super::until_said(cluster, "status", 1, &["! n2 is paused: its clients of demo.app"]).await?;
+    super::until_said(cluster, "status", 1, &["! n2 is paused", "clients of demo.app"]).await?;
     ensure!(waited("maxwait").await? + waited("maxwait_us").await? > 0);
     let (outcome, _) = tokio::try_join!(async { Ok(busy.value("SELECT 1").await) }, cancel)?;
     expect_sqlstate(outcome, "57014", "a request that waits")?;

@@ -11,6 +11,7 @@ use super::target::TargetServer;
 use super::unprivileged::WorkDirectory;
 use super::{scripts, survey};
 use crate::cli::output::say;
+use crate::failure::hinted;
 use quorate_model::map::MAX_NAME;
 use quorate_proxy::sql::server::identifier;
 
@@ -40,8 +41,10 @@ impl DatabaseCopier<'_> {
             if !lacking.is_empty() {
                 anyhow::ensure!(
                     !found.has_objects(),
-                    "the server's own has other objects, and lacks {}; hint: empty it, or give --rename postgres=NEW",
-                    some_of(&lacking)
+                    hinted(
+                        format!("the server's own has other objects, and lacks {}", some_of(&lacking)),
+                        "empty it, or give --rename postgres=NEW"
+                    )
                 );
                 self.fill(database, name).await?;
             }

@@ -10,6 +10,7 @@ use super::rows::open_for_reading;
 use super::session::DriverSession;
 use super::target::TargetArgs;
 use crate::cli::output::say;
+use crate::failure::hinted;
 use anyhow::Context;
 use clap::Args;
 use std::io::Write;
@@ -117,8 +118,10 @@ async fn dump(
     run_connected(command, login, report).await?;
     anyhow::ensure!(
         left.is_empty(),
-        "pg_dumpall has left out {}; hint: each database must be open, and have ALLOW_CONNECTIONS true",
-        some_of(&left)
+        hinted(
+            format!("pg_dumpall has left out {}", some_of(&left)),
+            "each database must be open, and have ALLOW_CONNECTIONS true"
+        )
     );
     // The dump has the role as which it was made.
     writeln!(file.as_file(), "DROP ROLE {reader};")?;

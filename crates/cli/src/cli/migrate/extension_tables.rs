@@ -4,9 +4,10 @@
 //! That loses a table that became a member later, such as a queue of pgmq, and any other row that was written since.
 
 use super::findings::FindingKind::{Dropped, Note, Obstacle};
-use super::findings::{ImportFindings, some_of};
+use super::findings::{FindingSubject, ImportFindings, some_of};
 use super::rows::{RowSum, SequenceState, StoredRelation, UNTRUSTED_CALLERS};
 use super::session::DriverSession;
+use crate::failure::hinted;
 use anyhow::ensure;
 use clap::Args;
 use quorate_proxy::sql::server::literal;
@@ -107,7 +108,10 @@ pub async fn contents(
 ) -> anyhow::Result<Vec<ExtensionTableContents>> {
     let mut all = Vec::new();
     for table in list(session).await? {
-        ensure!(!table.is_unsafe_to_dump(), "{RUNS_CODE}: {}; hint: {REMOVE_CODE}", table.relation.label);
+        ensure!(
+            !table.is_unsafe_to_dump(),
+            hinted(format!("{RUNS_CODE}: {}", table.relation.label), REMOVE_CODE)
+        );
         if skipped.contains(&table.extension) {
             continue;
         }
@@ -135,7 +139,7 @@ pub async fn contents(
 pub fn add_findings(
     tables: &[ExtensionTable],
     skipped: &[String],
-    subject: &str,
+    subject: &FindingSubject,
     findings: &mut ImportFindings,
 ) {
     let mut groups = BTreeMap::<_, Vec<String>>::new();
@@ -180,9 +184,16 @@ pub fn check_copy(
     }));
     ensure!(
         differences.is_empty(),
-        "tables or sequences that belong to extensions have not arrived: {}; hint: {discard}, {DETACH}, and begin \
-         again. Or make the same changes in the copy, or {SKIP}",
-        some_of(&differences)
+        hinted(
+            format!(
+                "tables or sequences that belong to extensions have not arrived: {}",
+                some_of(&differences)
+            ),
+            format!(
+                "{discard}, {DETACH}, and begin \
+         again. Or make the same changes in the copy, or {SKIP}"
+            )
+        )
     );
     Ok(())
 }
@@ -210,8 +221,13 @@ pub fn check_dump(tables: &[ExtensionTableContents]) -> anyhow::Result<()> {
         Vec::from_iter(tables.iter().filter(|table| !is_restored(table)).map(|table| table.name.clone()));
     ensure!(
         lost.is_empty(),
-        "these belong to extensions, and a dump would lack them or their rows: {}; hint: {DETACH}, or {SKIP}",
-        some_of(&lost)
+        hinted(
+            format!(
+                "these belong to extensions, and a dump would lack them or their rows: {}",
+                some_of(&lost)
+            ),
+            format!("{DETACH}, or {SKIP}")
+        )
     );
     Ok(())
 }

@@ -14,11 +14,32 @@ pub enum FindingKind {
     Note,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FindingSubject {
+    Source,
+    /// The target's server.
+    Server(String),
+    AllDatabases,
+    Database(String),
+    Role(String),
+}
+
+impl std::fmt::Display for FindingSubject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            FindingSubject::Source => f.write_str("source"),
+            FindingSubject::Server(name) => write!(f, "server {name}"),
+            FindingSubject::AllDatabases => f.write_str("all databases"),
+            FindingSubject::Database(name) => write!(f, "database {name}"),
+            FindingSubject::Role(name) => write!(f, "role {name}"),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct ImportFinding {
     pub kind: FindingKind,
-    /// As in `role shop`.
-    pub subject: String,
+    pub subject: FindingSubject,
     pub text: String,
     pub remedy: String,
 }
@@ -46,13 +67,13 @@ impl ImportFindings {
     pub fn add(
         &mut self,
         kind: FindingKind,
-        subject: &str,
+        subject: &FindingSubject,
         text: impl Into<String>,
         remedy: impl Into<String>,
     ) {
         self.0.push(ImportFinding {
             kind,
-            subject: subject.to_owned(),
+            subject: subject.clone(),
             text: text.into(),
             remedy: remedy.into(),
         });
@@ -78,7 +99,7 @@ impl ImportFindings {
 
     pub fn table(&self) -> OutputTable {
         let row = |one: &ImportFinding| {
-            [one.kind.word(), &one.subject, &one.text, &one.remedy].map(Into::into).into()
+            [one.kind.word(), &one.subject.to_string(), &one.text, &one.remedy].map(Into::into).into()
         };
         let columns = ["kind", "subject", "finding", "remedy"].map(str::to_owned).into();
         OutputTable { columns, rows: self.0.iter().map(row).collect() }

@@ -2,6 +2,7 @@
 
 use super::copy::{DatabaseCopier, UNFINISHED};
 use super::findings::FindingKind::Obstacle;
+use super::findings::FindingSubject;
 use super::findings::some_of;
 use super::login::ServerLogin;
 use super::online::{self, Ending, ImportSource, OnlineImport};
@@ -14,7 +15,8 @@ use super::unprivileged::WorkDirectory;
 use super::{compare, scripts, survey};
 use crate::cli::exit;
 use crate::cli::output::{age, say};
-use anyhow::{Context, anyhow};
+use crate::failure::{CommandFailure, hinted};
+use anyhow::Context;
 use quorate_admin::language::quote;
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -50,7 +52,12 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
     let for_nodes = args.source_for_nodes.as_deref().map(login_of).transpose()?.unwrap_or(source.clone());
     if !choices.offline && !for_nodes.is_by_tcp() {
         let remedy = "give --source-for-nodes postgresql://HOST:5432, or --offline";
-        plan.findings.add(Obstacle, "source", "its URL names no host that the nodes can reach", remedy);
+        plan.findings.add(
+            Obstacle,
+            &FindingSubject::Source,
+            "its URL names no host that the nodes can reach",
+            remedy,
+        );
     }
     plan.findings.report(&args.target.access.admin.common.output)?;
     let size = plan.databases.iter().map(|one| one.source.objects.bytes).sum::<u64>().div_ceil(1_000_000);
@@ -73,9 +80,11 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
                 with_reader(target, async |reader| compare_all(&copier, &plan, reader).await).await?;
             anyhow::ensure!(
                 differences.is_empty(),
-                "the copy differs from the source: {}; hint: one side was written to, or the database was there before. Stop \
-                 the writers, drop that database at the target, and repeat the command",
-                differences.join("; ")
+                hinted(
+                    format!("the copy differs from the source: {}", differences.join("; ")),
+                    "one side was written to, or the database was there before. Stop \
+                 the writers, drop that database at the target, and repeat the command"
+                )
             );
             return Ok((rows, None));
         };
@@ -112,14 +121,14 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<()> {
 fn login_of(url: &str) -> anyhow::Result<ServerLogin> {
     ServerLogin::of_source(url).ok_or_else(|| {
         let hint = "write postgresql://USER@HOST:5432/postgres, and give the password in PGPASSWORD, and an sslpassword in a service file";
-        exit::with(exit::USAGE, format!("the source is not a valid URL; hint: {hint}"))
+        exit::with_hint(exit::USAGE, "the source is not a valid URL", hint)
     })
 }
 
 pub fn with_hint_to_repeat(error: anyhow::Error) -> anyhow::Error {
-    match format!("{error:#}") {
-        text if text.contains("; hint: ") => error,
-        text => anyhow!("{text}; hint: the same command goes on with the database that it was at"),
+    match CommandFailure::of(&error) {
+        CommandFailure { hint: Some(_), .. } => error,
+        failure => hinted(failure.message, "the same command goes on with the database that it was at"),
     }
 }
 
@@ -140,7 +149,10 @@ async fn examine(
     // A dump suits the version of its pg_dump and later ones, and pg_dump reads no later server.
     let (from, to) = (source.major, facts.number("major"));
     let programs = args.work.programs.find(from..=from.max(to)).map_err(|error| match from > to {
-        true => anyhow!("the source is PostgreSQL {from}, and new databases get {to}; hint: install PostgreSQL {from} on all nodes"),
+        true => hinted(
+            format!("the source is PostgreSQL {from}, and new databases get {to}"),
+            format!("install PostgreSQL {from} on all nodes"),
+        ),
         false => error,
     })?;
     say(&format!("examining {} of PostgreSQL {from}", counted(source.databases.len(), "database")));
@@ -155,7 +167,7 @@ async fn examine(
     if args.choices.offline && programs.major < to && plan.databases.iter().any(fills_own) {
         let text = format!("its objects are compared with the target's, which needs pg_dump {to}");
         let remedy = format!("install the client programs of PostgreSQL {to}, or give --rename postgres=NEW");
-        plan.findings.add(Obstacle, "database postgres", text, remedy);
+        plan.findings.add(Obstacle, &FindingSubject::Database(MAINTENANCE.to_owned()), text, remedy);
     }
     if !args.choices.offline {
         online::find_obstacles(login, &mut plan, false).await.context("the source")?;

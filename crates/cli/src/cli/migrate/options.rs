@@ -4,6 +4,7 @@ use super::extension_tables::ExtensionDataArgs;
 use super::programs::ProgramArgs;
 use super::target::TargetArgs;
 use super::unprivileged::WorkDirectory;
+use crate::failure::hinted;
 use anyhow::{Context, bail};
 use clap::Args;
 use std::collections::BTreeMap;
@@ -60,7 +61,7 @@ pub struct WorkArgs {
 impl WorkArgs {
     pub fn directory(&self) -> anyhow::Result<WorkDirectory> {
         let directory = WorkDirectory::create_in(&self.work_dir);
-        directory.map_err(|error| anyhow::anyhow!("{error:#}; hint: name another directory with --work-dir"))
+        directory.map_err(|error| hinted(format!("{error:#}"), "name another directory with --work-dir"))
     }
 }
 
@@ -106,7 +107,7 @@ fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
 pub fn read_passwords(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let read = || {
         let text = String::from_utf8(std::fs::read(path)?).ok().filter(|text| !text.contains('\0'));
-        passwords(&text.context("it is not UTF-8; hint: save it in that encoding")?)
+        passwords(&text.ok_or_else(|| hinted("it is not UTF-8", "save it in that encoding"))?)
     };
     read().with_context(|| path.display().to_string())
 }

@@ -3,7 +3,7 @@
 use super::contents::{ObjectId, Omission};
 use super::extension_tables;
 use super::findings::FindingKind::{Dropped, Note, Obstacle};
-use super::findings::{ImportFindings, some_of};
+use super::findings::{FindingSubject, ImportFindings, some_of};
 use super::options::ImportChoices;
 use super::survey::{SourceDatabase, SourceDefault, SourceMembership, SourceRole, SourceServer};
 use super::target::TargetFacts;
@@ -64,8 +64,8 @@ pub fn plan(
     }
     source.memberships.into_iter().for_each(|one| planner.membership(one));
     let (of_roles, of_all): (Vec<_>, _) = source.defaults.into_iter().partition(|one| one.role.is_some());
-    planner.plan.defaults = planner.defaults(of_roles, "all databases");
-    let of_all = planner.defaults(of_all, "all databases");
+    planner.plan.defaults = planner.defaults(of_roles, &FindingSubject::AllDatabases);
+    let of_all = planner.defaults(of_all, &FindingSubject::AllDatabases);
     for database in
         source.databases.into_iter().filter(|one| !choices.exclude.contains(&one.name) && !one.has_moved)
     {
@@ -87,7 +87,7 @@ impl Planner<'_> {
             let text = format!("it is PostgreSQL {}, and new databases get {major}", source.major);
             findings.add(
                 Obstacle,
-                "source",
+                &FindingSubject::Source,
                 text,
                 format!("install PostgreSQL {} or later on all nodes", source.major),
             );
@@ -96,14 +96,19 @@ impl Planner<'_> {
             let text = format!("{} prepared transactions are open", source.prepared_transactions);
             findings.add(
                 Obstacle,
-                "source",
+                &FindingSubject::Source,
                 text,
                 "commit them or roll them back; pg_prepared_xacts lists them",
             );
         }
         for name in &source.granted_parameters {
             let remedy = "the admin login can grant SET on some parameters, and an operator sets the others";
-            findings.add(Dropped, "source", format!("the privileges on the parameter {name}"), remedy);
+            findings.add(
+                Dropped,
+                &FindingSubject::Source,
+                format!("the privileges on the parameter {name}"),
+                remedy,
+            );
         }
         let manages_all =
             |role: &&SourceRole| role.creates_roles && !role.is_superuser && source.major < 16 && major >= 16;
@@ -111,7 +116,7 @@ impl Planner<'_> {
             let remedy = "grant it each role that it must manage WITH ADMIN OPTION";
             findings.add(
                 Dropped,
-                &format!("role {}", role.name),
+                &FindingSubject::Role(role.name.clone()),
                 "its power over the roles that exist",
                 remedy,
             );
@@ -123,13 +128,13 @@ impl Planner<'_> {
                 "an operator sets what the applications need: ALTER SERVER {} SET …",
                 self.target.name
             );
-            findings.add(Note, "source", text, remedy);
+            findings.add(Note, &FindingSubject::Source, text, remedy);
         }
         for name in self.choices.exclude.iter().chain(self.choices.rename.iter().map(|(old, _)| old)) {
             if !source.databases.iter().any(|database| database.name == *name) {
                 findings.add(
                     Obstacle,
-                    &format!("database {name}"),
+                    &FindingSubject::Database(name.to_owned()),
                     "the source has none",
                     "correct --exclude or --rename",
                 );
@@ -138,7 +143,7 @@ impl Planner<'_> {
         for name in passwords.keys().filter(|name| !source.roles.iter().any(|role| role.name == **name)) {
             findings.add(
                 Obstacle,
-                &format!("role {name}"),
+                &FindingSubject::Role(name.to_owned()),
                 "the source has none",
                 "correct the file of --passwords",
             );
@@ -146,7 +151,8 @@ impl Planner<'_> {
     }
 
     fn role(&mut self, mut role: SourceRole, given: Option<&String>, shows_passwords: bool) {
-        let (findings, subject) = (&mut self.plan.findings, format!("role {}", role.name));
+        let findings = &mut self.plan.findings;
+        let subject = FindingSubject::Role(role.name.clone());
         if role.name == self.plan.admin {
             let text = "its password, attributes, memberships and settings, since it is the admin login";
             findings.add(Dropped, &subject, text, "import into a server with another admin login");
@@ -197,7 +203,7 @@ impl Planner<'_> {
             let text = format!("its membership in {}", one.group);
             return self.plan.findings.add(
                 Dropped,
-                &format!("role {}", one.member),
+                &FindingSubject::Role(one.member.clone()),
                 text,
                 "grant what it needs directly",
             );
@@ -206,7 +212,7 @@ impl Planner<'_> {
     }
 
     /// Those that the admin login can set.
-    fn defaults(&mut self, mut all: Vec<SourceDefault>, place: &str) -> Vec<SourceDefault> {
+    fn defaults(&mut self, mut all: Vec<SourceDefault>, place: &FindingSubject) -> Vec<SourceDefault> {
         // Quorate sets compute_query_id where pg_stat_statements is.
         all.retain(|one| !one.role.as_deref().is_some_and(is_daemons) && one.name != "compute_query_id");
         all.retain(|SourceDefault { role, name, value, context }| {
@@ -219,7 +225,9 @@ impl Planner<'_> {
                 _ if is_anyones || OFFERED_SETTINGS.contains(&name.as_str()) => return true,
                 _ => "an operator may set it for a database, by ALTER DATABASE at the admin port",
             };
-            let subject = role.as_ref().map_or(place.to_owned(), |role| format!("role {role} in {place}"));
+            let subject = role
+                .as_ref()
+                .map_or(place.clone(), |role| FindingSubject::Role(format!("{role} in {place}")));
             self.plan.findings.add(Dropped, &subject, format!("the setting {name}"), remedy);
             false
         });
@@ -227,7 +235,7 @@ impl Planner<'_> {
     }
 
     fn database(&mut self, mut source: SourceDatabase, of_all: &[SourceDefault]) {
-        let subject = format!("database {}", source.name);
+        let subject = FindingSubject::Database(source.name.clone());
         let name = self.choices.name_of(&source.name).to_owned();
         let (findings, rename) =
             (&mut self.plan.findings, format!("choose a name with --rename '{}=NEW'", source.name));
@@ -306,7 +314,7 @@ impl Planner<'_> {
     }
 
     /// Whether the database keeps its locale.
-    fn locales(&mut self, source: &SourceDatabase, subject: &str) -> bool {
+    fn locales(&mut self, source: &SourceDatabase, subject: &FindingSubject) -> bool {
         const INSTALL: &str = "install it on all nodes, on Debian as the package locales-all";
         let own = self.lacking([&source.collate, &source.ctype], source.provider == Some('i'));
         let text = format!("its locale {}, which the nodes lack", own.join(", "));
@@ -331,7 +339,7 @@ impl Planner<'_> {
         own.is_empty()
     }
 
-    fn unsupported(&mut self, source: &SourceDatabase, subject: &str) -> BTreeSet<ObjectId> {
+    fn unsupported(&mut self, source: &SourceDatabase, subject: &FindingSubject) -> BTreeSet<ObjectId> {
         const CHANGE: &str = "change or drop it at the source";
         let findings = &mut self.plan.findings;
         let mut reasons = BTreeMap::from_iter(
@@ -391,7 +399,7 @@ impl Planner<'_> {
         unsupported
     }
 
-    fn others(&mut self, source: &SourceDatabase, subject: &str) {
+    fn others(&mut self, source: &SourceDatabase, subject: &FindingSubject) {
         let (objects, findings) = (&source.objects, &mut self.plan.findings);
         let count = |count: u64| Vec::from_iter((count > 0).then(|| count.to_string()));
         let cron = Vec::from_iter(
@@ -434,7 +442,7 @@ impl Planner<'_> {
                 if self.target.admin.is_some() { format!("SERVER {server}") } else { "CLUSTER".to_owned() };
             let text = format!("it would have {count} databases, and may have {limit}");
             let remedy = format!("ALTER {owner} SET max_databases = {count}");
-            self.plan.findings.add(Obstacle, &format!("server {server}"), text, remedy);
+            self.plan.findings.add(Obstacle, &FindingSubject::Server(server.to_owned()), text, remedy);
         }
     }
 }

@@ -5,6 +5,7 @@ use super::login::ServerLogin;
 use super::unprivileged;
 use crate::cli::output::{age, printable, say};
 use crate::cli::progress;
+use crate::failure::hinted;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use futures::StreamExt;
@@ -55,14 +56,13 @@ impl ProgramArgs {
         let found =
             BTreeMap::from_iter(directories.into_iter().filter_map(|path| Some((major_in(&path)?, path))));
         let fitting = found.into_iter().rfind(|(major, _)| majors.contains(major));
-        fitting.map(|(major, directory)| ClientPrograms { major, directory }).with_context(|| {
+        fitting.map(|(major, directory)| ClientPrograms { major, directory }).ok_or_else(|| {
             let wanted = match majors.into_inner() {
                 (_, u32::MAX) => String::new(),
                 (low, high) if low == high => format!(" {low}"),
                 (low, high) => format!(" {low} to {high}"),
             };
-            format!(
-                "the client programs of PostgreSQL{wanted} were not found; hint: install them, on Debian as \
+            hinted(format!("the client programs of PostgreSQL{wanted} were not found"), "install them, on Debian as \
                  postgresql-client-VERSION, or name their directory with --pg-bin. They do not run as root, so all users \
                  must be able to run them"
             )
@@ -181,10 +181,10 @@ impl LongStep {
     }
 
     pub fn show(&mut self, left: usize, detail: &str) {
-        let text = format!("{}: {left} left; {}{detail}", self.name, age(self.began.elapsed().as_secs()));
-        if !progress::show(&text) && self.said.elapsed() >= LINE_INTERVAL {
+        let doing = format!("{}{detail}", age(self.began.elapsed().as_secs()));
+        if !progress::show(left, &doing) && self.said.elapsed() >= LINE_INTERVAL {
             self.said = Instant::now();
-            say(&text);
+            say(&format!("{}: {left} left; {doing}", self.name));
         }
     }
 }

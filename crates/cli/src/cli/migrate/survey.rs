@@ -8,6 +8,7 @@ use super::programs::{ClientPrograms, ProgramEvent, run, run_connected};
 use super::rows::UNTRUSTED_CALLERS;
 use super::session::DriverSession;
 use super::unprivileged::WorkDirectory;
+use crate::failure::hinted;
 use anyhow::Context;
 use quorate_model::tenants::rights::OFFERED_SETTINGS;
 use serde::Deserialize;
@@ -155,7 +156,10 @@ pub struct SourceExtension {
 pub async fn server(login: &ServerLogin) -> anyhow::Result<SourceServer> {
     let session = DriverSession::open(login).await?;
     let major: u32 = session.row("SELECT current_setting('server_version_num')::int / 10000").await?;
-    anyhow::ensure!(major >= 12, "it is PostgreSQL {major}; hint: upgrade it to 12 or later, or use pg_dump");
+    anyhow::ensure!(
+        major >= 12,
+        hinted(format!("it is PostgreSQL {major}"), "upgrade it to 12 or later, or use pg_dump")
+    );
     let shows_passwords: bool =
         session.row("SELECT to_jsonb(has_table_privilege('pg_authid', 'SELECT'))").await?;
     let roles = if shows_passwords { "pg_authid" } else { "pg_roles" };
@@ -229,8 +233,10 @@ async fn refuse_outdated_dump(programs: &ClientPrograms, directory: &WorkDirecto
     run(command, read).await?;
     anyhow::ensure!(
         !is_outdated,
-        "pg_dump is older than the source's minor release, and would copy its internal column option pg_attver; \
-         hint: update PostgreSQL's client programs, or name the source's own with --pg-bin"
+        hinted(
+            "pg_dump is older than the source's minor release, and would copy its internal column option pg_attver",
+            "update PostgreSQL's client programs, or name the source's own with --pg-bin"
+        )
     );
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! PostgreSQL's programs read what a tenant has written, so they run without root.
 
+use crate::failure::hinted;
 use anyhow::Context;
 use quorate_reconfig_agent::instance::OsUser;
 use std::fs::{File, Permissions};
@@ -25,7 +26,8 @@ fn program_user() -> anyhow::Result<Option<u32>> {
         std::fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.contains(&u32::MAX.to_string()));
     let own = has_all_ids.then(|| FIRST_OWN_ID + std::process::id());
     let free = own.into_iter().chain(SPARE_IDS).find(|id| OsUser::name_of(*id).is_none());
-    free.map(Some).context("no user id is free for PostgreSQL's programs; hint: run the command without root")
+    free.map(Some)
+        .ok_or_else(|| hinted("no user id is free for PostgreSQL's programs", "run the command without root"))
 }
 
 pub fn command(program: &Path) -> anyhow::Result<Command> {

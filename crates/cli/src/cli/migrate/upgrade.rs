@@ -3,6 +3,7 @@
 use super::copy::DatabaseCopier;
 use super::extension_tables::ExtensionDataArgs;
 use super::findings::FindingKind::Obstacle;
+use super::findings::FindingSubject;
 use super::findings::some_of;
 use super::import::with_hint_to_repeat;
 use super::login::ServerLogin;
@@ -16,6 +17,7 @@ use super::target::{AccessArgs, TargetServer};
 use super::unprivileged::WorkDirectory;
 use crate::cli::exit;
 use crate::cli::output::{age, say};
+use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_model::map::MAX_NAME;
@@ -60,22 +62,25 @@ fn copy_name(purpose: &str, database: &str) -> String {
 }
 
 pub async fn upgrade_database(args: UpgradeDatabaseArgs) -> anyhow::Result<()> {
-    let usage = || exit::with(exit::USAGE, "the database needs its server; hint: write it as in acme.shop");
+    let usage = || exit::with_hint(exit::USAGE, "the database needs its server", "write it as in acme.shop");
     let (server, name) = args.database.split_once('.').ok_or_else(usage)?;
     let server = TargetServer { name: server, access: &args.access };
     ensure!(
         name != MAINTENANCE,
-        "a server's own database is not upgraded; hint: keep data in another one. This one serves all majors"
+        hinted(
+            "a server's own database is not upgraded",
+            "keep data in another one. This one serves all majors"
+        )
     );
     let databases = server.own_rows("SHOW DATABASES").await?;
     let row = databases.iter().find(|row| row.text("database") == name);
-    let row = row.with_context(|| {
-        format!("database {} does not exist; hint: quorate databases lists them", args.database)
+    let row = row.ok_or_else(|| {
+        hinted(format!("database {} does not exist", args.database), "quorate databases lists them")
     })?;
     let from = row.number("postgres").unwrap_or_default() as u32;
     ensure!(
         args.to.is_none_or(|to| to >= from),
-        "it is PostgreSQL {from} already; hint: UNDO RESTORE DATABASE takes an upgrade back"
+        hinted(format!("it is PostgreSQL {from} already"), "UNDO RESTORE DATABASE takes an upgrade back")
     );
     let facts = server.facts(args.to.filter(|_| !args.abort)).await?;
     // An abort, or a command that is repeated after the cutover, dumps nothing.
@@ -129,7 +134,7 @@ async fn upgrade(
     if let Some(other) =
         begun.find(|row| row.text("database") != copy || row.number("postgres") != Some(to.into()))
     {
-        bail!("{} is another upgrade of it; hint: give --abort first", other.text("database"));
+        bail!(hinted(format!("{} is another upgrade of it", other.text("database")), "give --abort first"));
     }
 
     // An interrupted command may have left tables logged, and the copy must not get them so.
@@ -144,7 +149,7 @@ async fn upgrade(
         if !imports.contains_key(&copy) && origin.facts.databases.contains(&copy) {
             plan.findings.add(
                 Obstacle,
-                &format!("database {copy}"),
+                &FindingSubject::Database(copy.to_owned()),
                 "it exists",
                 format!("DROP DATABASE {}", server.qualified(&copy)),
             );
@@ -240,7 +245,7 @@ async fn examine(
     let mut plan = plan(server, &facts, &choices, &Default::default());
     plan.findings
         .0
-        .retain(|finding| finding.subject.starts_with("database") || finding.subject.starts_with("role"));
+        .retain(|finding| matches!(finding.subject, FindingSubject::Database(_) | FindingSubject::Role(_)));
     online::find_obstacles(source, &mut plan, true).await?;
     origin.examine_unlogged(name, &mut plan.findings).await?;
     if let Some(slots) = plan
@@ -250,7 +255,7 @@ async fn examine(
         .filter(|slots| !slots.is_empty() && !args.lose_slots && !args.rehearse)
     {
         let text = format!("the consumers of {} would have to take a new snapshot", some_of(slots));
-        plan.findings.add(Obstacle, &format!("database {name}"), text, "give --lose-slots");
+        plan.findings.add(Obstacle, &FindingSubject::Database(name.to_owned()), text, "give --lose-slots");
     }
     Ok(plan)
 }

@@ -6,6 +6,7 @@ mod views;
 
 use super::client::{AdminConnection, ClientArgs};
 use super::output::print;
+use crate::failure::reason;
 use anyhow::Context;
 use clap::Args;
 use crossterm::terminal;
@@ -85,7 +86,7 @@ async fn keep_asking(
     let mut connection = Ok(first);
     loop {
         let answer = match &connection {
-            Ok(connection) => snapshot(connection).await.map_err(|error| error.to_string()),
+            Ok(connection) => snapshot(connection).await.map_err(|error| reason(&error)),
             Err(error) => Err(String::clone(error)),
         };
         let has_failed = answer.is_err();
@@ -97,7 +98,7 @@ async fn keep_asking(
             connection = AdminConnection::open(client)
                 .await
                 .map(AdminConnection::quiet)
-                .map_err(|error| error.to_string());
+                .map_err(|error| reason(&error));
         }
     }
 }

@@ -11,7 +11,7 @@ const HELP: [&str; 9] = [
     "R         reverse the order",
     "/         show only rows with some text; Enter keeps it, Esc ends it",
     "up down   choose a row, as do k and j",
-    "Enter     that row uncut, and what it waits for",
+    "Enter     that row uncut, its problem and the next step",
     "space     hold the screen, or go on",
     "?         this help",
     "q         end",
@@ -130,13 +130,7 @@ impl Screen {
                 kind => format!("{time} {kind} {}: {}", event.text("database"), event.text("reason")),
             }
         });
-        lines.push(
-            self.trouble
-                .as_ref()
-                .map(|why| format!("! {}", why.split("; hint: ").next().unwrap_or_default()))
-                .or(event)
-                .unwrap_or_default(),
-        );
+        lines.push(self.trouble.as_ref().map(|why| format!("! {why}")).or(event).unwrap_or_default());
         lines.push(match self.mode {
             ScreenMode::Filtering => format!("/{}", self.filter),
             ScreenMode::Table if !self.filter.is_empty() => {

@@ -81,7 +81,7 @@ impl View {
 }
 
 impl TopSnapshot {
-    /// The worst complaint about each.
+    /// The worst problem about each.
     pub fn problems(&self, subject: &str) -> BTreeMap<&str, &OutputRecord> {
         self.status
             .iter()
@@ -93,10 +93,15 @@ impl TopSnapshot {
 }
 
 fn databases(snapshot: &TopSnapshot) -> Vec<ViewRow> {
-    let (mut problems, idle) = (snapshot.problems("database"), OutputRecord::default());
-    let row = |name: &str, of: &OutputRecord, complaint: Option<&OutputRecord>| {
-        let state = complaint.map_or("ok".to_owned(), |of| match (of.text("state"), of.text("severity")) {
-            ("open", "degraded") => format!("{} copies", of.text("copies")),
+    let mut problems = snapshot.problems("database");
+    let idle = OutputRecord::default();
+    let row = |name: &str, of: &OutputRecord, problem: Option<&OutputRecord>| {
+        let state = problem.map_or("ok".to_owned(), |of| match (of.text("state"), of.text("severity")) {
+            // A node of 0.9 sends no code.
+            ("open", "degraded") if of.optional_text("code").is_none_or(|code| code == "copies_missing") => {
+                format!("{} copies", of.text("copies"))
+            }
+            ("open", "degraded") => "degraded".to_owned(),
             (state, _) => state.to_owned(),
         });
         let mut cells = vec![word(name)];
@@ -105,20 +110,24 @@ fn databases(snapshot: &TopSnapshot) -> Vec<ViewRow> {
         );
         cells.push(percent(of.number("cpu_percent")));
         cells.extend(["wal_bytes_per_s", "lag_bytes"].map(|column| amount(of.number(column))));
-        cells.extend([word(complaint.unwrap_or(of).text("primary")), word(&state)]);
-        ViewRow { cells, more: complaint.map(|of| format!("It waits for: {}", of.text("detail"))) }
+        cells.extend([word(problem.unwrap_or(of).text("primary")), word(&state)]);
+        ViewRow { cells, more: problem.map(problem_text) }
     };
     let mut rows = Vec::new();
     for of in &snapshot.activity {
         let name = format!("{}.{}", of.text("server"), of.text("database"));
         rows.push(row(&name, of, problems.remove(name.as_str())));
     }
-    rows.extend(problems.into_iter().map(|(name, complaint)| row(name, &idle, Some(complaint))));
+    rows.extend(problems.into_iter().map(|(name, problem)| row(name, &idle, Some(problem))));
     rows
 }
 
+fn problem_text(problem: &OutputRecord) -> String {
+    format!("{} {}", problem.text("detail"), problem.optional_text("next_step").unwrap_or_default())
+}
+
 fn node(snapshot: &TopSnapshot, of: &OutputRecord) -> ViewRow {
-    let complaint = snapshot
+    let problem = snapshot
         .status
         .iter()
         .find(|row| row.text("subject") == "node" && row.text("name") == of.text("node"));
@@ -126,8 +135,8 @@ fn node(snapshot: &TopSnapshot, of: &OutputRecord) -> ViewRow {
         vec![word(of.text("node")), amount(of.number("primaries")), amount(of.number("secondaries"))];
     cells.extend(["cpu_percent", "memory_percent", "disk_percent"].map(|column| percent(of.number(column))));
     cells.push(figure(of.number("uptime_s"), |seconds| age(seconds as u64)));
-    cells.push(word(complaint.unwrap_or(of).text("state")));
-    ViewRow { cells, more: complaint.map(|of| of.text("detail").to_owned()) }
+    cells.push(word(problem.unwrap_or(of).text("state")));
+    ViewRow { cells, more: problem.map(problem_text) }
 }
 
 fn tenants(snapshot: &TopSnapshot) -> Vec<ViewRow> {

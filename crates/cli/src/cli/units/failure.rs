@@ -1,5 +1,6 @@
 //! Why a step has failed, and whether a new plan may get further.
 
+use crate::failure::CommandFailure;
 use quorate_units::UnitError;
 use tokio_postgres::error::SqlState;
 
@@ -25,8 +26,13 @@ fn described(error: &tokio_postgres::Error, place: &str, hint: Option<&str>) -> 
         return anyhow::anyhow!("{place}the connection was lost: {error}");
     };
     let detail = refusal.detail().map(|detail| format!(". {detail}")).unwrap_or_default();
-    let hint = hint.or(refusal.hint()).map(|hint| format!("; hint: {hint}")).unwrap_or_default();
-    anyhow::anyhow!("{place}{} ({}){detail}{hint}", refusal.message(), refusal.code().code())
+    CommandFailure {
+        message: format!("{place}{} ({}){detail}", refusal.message(), refusal.code().code()),
+        hint: hint.or(refusal.hint()).map(str::to_owned),
+        sqlstate: Some(refusal.code().clone()),
+        status: None,
+    }
+    .into()
 }
 
 impl StepFailure {

@@ -10,6 +10,7 @@ mod worker;
 use super::client::ClientArgs;
 use super::exit;
 use super::output::{print, printable, say};
+use crate::failure::hinted;
 use anyhow::{Context, bail};
 use clap::Args;
 use passwords::PasswordBook;
@@ -79,9 +80,10 @@ fn instances(args: &PlanArgs) -> anyhow::Result<Vec<UnitInstance>> {
         (DeploymentUnit::load(args.file.as_deref().context("no unit was named")?)?, BTreeMap::new());
     for value in &args.values {
         let usage = || {
-            exit::with(
+            exit::with_hint(
                 exit::USAGE,
-                format!("{value:?} is not NAME=VALUE; hint: a list of tenants follows --tenants"),
+                format!("{value:?} is not NAME=VALUE"),
+                "a list of tenants follows --tenants",
             )
         };
         let (name, value) = value.split_once('=').ok_or_else(usage)?;
@@ -145,9 +147,10 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<()> {
     if let Some(drop) = drop.filter(|_| !args.allow_drop) {
         let drop = drop.to_string();
         let drop = drop.split(';').next().unwrap_or_default();
-        bail!(
-            "nothing was changed, because the plan has {drop}; hint: read \"quorate plan\", and add --allow-drop"
-        );
+        bail!(hinted(
+            format!("nothing was changed, because the plan has {drop}"),
+            "read \"quorate plan\", and add --allow-drop"
+        ));
     }
     let passwords = PasswordBook::open(args.passwords.as_deref()).context("the file for the passwords")?;
     let goals = Vec::from_iter(plans.into_iter().map(|(instance, _)| UnitGoal::Instance(Box::new(instance))));
@@ -163,11 +166,11 @@ pub async fn destroy(args: DestroyArgs) -> anyhow::Result<()> {
         (UnitWorker::new(&args.admin).with(&passwords, true), args.server.to_lowercase());
     let steps = quorate_units::plan_removal(&server, &worker.state(&server).await?)?;
     if steps.is_empty() {
-        bail!("server {server} does not exist; hint: SHOW UNITS lists the instances");
+        bail!(hinted(format!("server {server} does not exist"), "SHOW UNITS lists the instances"));
     }
     if !args.allow_drop {
         print_steps(&server, &steps)?;
-        bail!("nothing was removed; hint: add --allow-drop. Only backups bring the data back");
+        bail!(hinted("nothing was removed", "add --allow-drop. Only backups bring the data back"));
     }
     worker.reach(&UnitGoal::Removal(server.clone())).await?;
     say(&format!("{server} is removed"));

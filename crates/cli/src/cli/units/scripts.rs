@@ -5,6 +5,7 @@
 
 use super::failure::{StepFailure, Stepped};
 use super::replies::{cell, rows};
+use crate::failure::hinted;
 use anyhow::anyhow;
 use futures::SinkExt;
 use quorate_units::script::{identifier, literal};
@@ -27,7 +28,7 @@ pub async fn run(client: &Client, instance: &UnitInstance, goal: &DatabaseGoal) 
     let (run, scripts) = (ScriptRun { client, instance, database: &goal.name }, &goal.scripts);
     let applied = run.applied().await?;
     for file in lacking(&scripts.migrations, &applied)
-        .map_err(|why| StepFailure::lasting(anyhow!("in {}, {why}", goal.name)))?
+        .map_err(|why| StepFailure::lasting(why.context(format!("in {}", goal.name))))?
     {
         run.once(&file.name, &file.checksum, std::slice::from_ref(file)).await?;
     }
@@ -60,28 +61,37 @@ pub async fn run(client: &Client, instance: &UnitInstance, goal: &DatabaseGoal) 
 fn lacking<'f>(
     files: &'f [ScriptFile],
     applied: &BTreeMap<String, (String, bool)>,
-) -> Result<&'f [ScriptFile], String> {
+) -> anyhow::Result<&'f [ScriptFile]> {
     for (name, (checksum, has_ended)) in applied.iter().filter(|(name, _)| *name != DATA) {
         let row = format!("WHERE name = '{}'", name.replace('\'', "''"));
         match files.iter().find(|file| file.name == *name) {
             _ if !has_ended => {
-                return Err(format!(
-                    "{name} was begun without a transaction, and has not ended; hint: if no other run is at it, undo what it did and \
+                return Err(hinted(
+                    format!("{name} was begun without a transaction, and has not ended"),
+                    format!(
+                        "if no other run is at it, undo what it did and \
                      DELETE FROM {TABLE} {row}, or finish it and UPDATE {TABLE} SET ended_at = now() {row}"
+                    ),
                 ));
             }
             None => {
-                return Err(format!(
-                    "{name} has run, and the unit no longer has it; hint: put the file back. If it was renamed, \
+                return Err(hinted(
+                    format!("{name} has run, and the unit no longer has it"),
+                    format!(
+                        "put the file back. If it was renamed, \
                      UPDATE {TABLE} SET name = 'NEW NAME' {row}. If it should never have run, \
                      repair what it did and DELETE FROM {TABLE} {row}"
+                    ),
                 ));
             }
             Some(file) if file.checksum != *checksum => {
-                return Err(format!(
-                    "{name} has changed since it ran; hint: put the former text back, and add a new file. If the \
+                return Err(hinted(
+                    format!("{name} has changed since it ran"),
+                    format!(
+                        "put the former text back, and add a new file. If the \
                      database already matches the new text, UPDATE {TABLE} SET checksum = '{}' {row}",
-                    file.checksum
+                        file.checksum
+                    ),
                 ));
             }
             Some(_) => {}
@@ -89,9 +99,9 @@ fn lacking<'f>(
     }
     let rest = &files[files.iter().take_while(|file| applied.contains_key(&file.name)).count()..];
     match rest.iter().find(|file| applied.contains_key(&file.name)) {
-        Some(later) => Err(format!(
-            "{} comes before {}, which has run; hint: give it a higher number",
-            rest[0].name, later.name
+        Some(later) => Err(hinted(
+            format!("{} comes before {}, which has run", rest[0].name, later.name),
+            "give it a higher number",
         )),
         None => Ok(rest),
     }

@@ -1,6 +1,7 @@
 //! Works through many instances: one first, then a hundredth, then the rest. A failure lets no further one begin.
 
 use super::worker::{UnitGoal, UnitWorker};
+use crate::cli::exit;
 use crate::cli::output::say;
 use crate::cli::progress;
 use std::cell::{Cell, RefCell};
@@ -18,14 +19,15 @@ pub async fn run(goals: &[UnitGoal], mut workers: Vec<UnitWorker<'_>>) -> anyhow
         let work = async |worker: &mut UnitWorker<'_>| {
             let next = || waiting.borrow_mut().next().filter(|_| failures.borrow().is_empty());
             while let Some(goal) = next() {
-                progress::show(&format!("{} left; {}", goals.len() - done.get(), goal.server()));
+                progress::show(goals.len() - done.get(), goal.server());
                 if let Err(error) = worker.reach(goal).await {
-                    return failures.borrow_mut().push(format!("{}: {error:#}", goal.server()));
+                    return failures.borrow_mut().push(error.context(goal.server().to_owned()));
                 }
                 done.set(done.get() + 1);
-                let news = format!("{} left; {} is up to date", goals.len() - done.get(), goal.server());
-                if !progress::show(&news) {
-                    say(&news);
+                let left = goals.len() - done.get();
+                let news = format!("{} is up to date", goal.server());
+                if !progress::show(left, &news) {
+                    say(&format!("{left} left; {news}"));
                 }
             }
         };
@@ -33,13 +35,13 @@ pub async fn run(goals: &[UnitGoal], mut workers: Vec<UnitWorker<'_>>) -> anyhow
     }
     let mut failures = failures.take();
     let Some(last) = failures.pop() else { return Ok(()) };
-    failures.iter().for_each(|failure| say(&format!("error: {failure}")));
+    failures.iter().for_each(|failure| say(&format!("error: {failure:#}")));
     say(&format!(
         "stopped after {} of {} instances; the same command goes on from there",
         done.get(),
         goals.len()
     ));
-    anyhow::bail!("{last}")
+    Err(exit::with_error(exit::FAILED, last))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::scripts;
 use crate::cli::client::{AdminConnection, ClientArgs, connect_tls};
 use crate::cli::output::say;
 use crate::cli::trust::{BoundChannel, tls_config};
+use crate::failure::{has_sqlstate, hinted};
 use anyhow::{Context, anyhow};
 use quorate_admin::language::quote;
 use quorate_config::address::HostPort;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::config::{SslMode, SslNegotiation};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryRow};
 use tokio_rustls::TlsConnector;
 
@@ -104,7 +106,10 @@ impl<'a> UnitWorker<'a> {
                     waited += AWAIT_PAUSE;
                     anyhow::ensure!(
                         waited < AWAIT_LIMIT,
-                        "a creation or a drop does not end; hint: see `quorate operations`, and then run this again"
+                        hinted(
+                            "a creation or a drop does not end",
+                            "see `quorate operations`, and then run this again"
+                        )
                     );
                     sleep(AWAIT_PAUSE).await;
                 }
@@ -207,7 +212,8 @@ impl<'a> UnitWorker<'a> {
             None => self.ask(&format!("{before}{}{after}", quote::text(&password()?))).await.map(drop),
         };
         outcome.inspect_err(|failure: &StepFailure| {
-            if ["(42710)", "(23505)"].iter().any(|code| failure.error.to_string().contains(code)) {
+            let duplicates = [SqlState::DUPLICATE_OBJECT, SqlState::UNIQUE_VIOLATION];
+            if duplicates.iter().any(|code| has_sqlstate(&failure.error, code)) {
                 say(&format!("warning: another run has created {role} of {server}, so the password that was shown here is not in force"));
             }
         })

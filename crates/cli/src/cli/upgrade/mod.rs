@@ -9,11 +9,12 @@ mod view;
 use super::client::ClientArgs;
 use super::exit;
 use super::output::say;
+use crate::failure::{hinted, reason};
 use anyhow::{anyhow, ensure};
 use clap::Args;
 use futures::{StreamExt, stream};
 use plan::{UpgradeGoal, UpgradeNode};
-use port::{reason, until};
+use port::until;
 use std::time::Duration;
 use steps::UpgradeRun;
 use tokio::signal::unix::{SignalKind, signal};
@@ -72,7 +73,7 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
         }
         let hint = "repeat the command to resume; otherwise the nodes on trial go back after --timeout, and SHOW UPGRADE \
             shows what is left for UNDRAIN NODE and FINISH UPGRADE";
-        Err(exit::with(exit::UNKNOWN_OUTCOME, format!("interrupted; hint: {hint}")))
+        Err(exit::with_hint(exit::UNKNOWN_OUTCOME, "interrupted", hint))
     };
     let renewals = async {
         while done.run_until_cancelled(tokio::time::sleep(run.renewal_pause())).await.is_some() {
@@ -91,7 +92,7 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
                 run.port.rows("FINISH UPGRADE").await.map(drop)
             });
             let interrupted =
-                || exit::with(exit::UNKNOWN_OUTCOME, "interrupted; hint: FINISH UPGRADE ends the upgrade");
+                || exit::with_hint(exit::UNKNOWN_OUTCOME, "interrupted", "FINISH UPGRADE ends the upgrade");
             tokio::select! {
                 finished = finishing => finished?,
                 _ = terminate.recv() => return Err(interrupted()),
@@ -107,10 +108,10 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
 async fn upgrade(run: &UpgradeRun<'_>) -> anyhow::Result<usize> {
     let (nodes, domains) = check(run).await?;
     let stopped = |error| {
-        anyhow!(
-            "the upgrade has stopped: {}; hint: install the former or a mended version on the nodes that went back, \
+        hinted(
+            format!("the upgrade has stopped: {}", reason(&error)),
+            "install the former or a mended version on the nodes that went back, \
              since their next start runs what is installed; then repeat the command, or give up with FINISH UPGRADE",
-            reason(&error)
         )
     };
     // Hooks leave no trace of whether an interrupted command has watched its last domain.
@@ -147,12 +148,12 @@ async fn check(run: &UpgradeRun<'_>) -> anyhow::Result<(Vec<UpgradeNode>, Vec<Ve
     let members = nodes.iter().filter(|node| node.shown.get("membership") != "joining");
     let versions = members.map(UpgradeNode::version);
     if let UpgradeGoal::Version(to) = &run.goal {
-        plan::check_releases(to, versions.chain(held(&nodes))).map_err(anyhow::Error::msg)?;
+        plan::check_releases(to, versions.chain(held(&nodes)))?;
     }
     if let Some(hooks) = hooks {
         ensure!(
             !nodes.iter().any(UpgradeNode::is_on_trial),
-            "a node is on trial; hint: resume without the hooks"
+            hinted("a node is on trial", "resume without the hooks")
         );
         let asked = stream::iter(&mut nodes).for_each_concurrent(NODES_AT_ONCE, async |node| {
             let (installed, detail) = match hooks.installed_version(&node.shown).await {
@@ -166,7 +167,7 @@ async fn check(run: &UpgradeRun<'_>) -> anyhow::Result<(Vec<UpgradeNode>, Vec<Ve
         asked.await;
     }
     let refused =
-        |why| anyhow!("nothing was changed: {why}; hint: see SHOW NODES, SHOW REPLICAS and SHOW UPGRADE");
+        |why| hinted(format!("nothing was changed: {why}"), "see SHOW NODES, SHOW REPLICAS and SHOW UPGRADE");
     let domains = plan::domains(&run.goal, &nodes, &port.own_node().await?).map_err(refused)?;
     // Nodes on trial may still be catching up.
     if !nodes.iter().any(UpgradeNode::is_on_trial) {

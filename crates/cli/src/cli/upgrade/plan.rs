@@ -1,6 +1,7 @@
 //! Which nodes an upgrade restarts, and in which order; or why it must not begin. Pure.
 
 use super::view::ShownRow;
+use crate::failure::hinted;
 use quorate_model::Release;
 use std::collections::BTreeMap;
 
@@ -74,16 +75,17 @@ impl UpgradeGoal {
 }
 
 /// Refuses a version that cannot share a cluster with these. A held release counts as one that runs.
-pub fn check_releases<'a>(to: &str, versions: impl Iterator<Item = &'a str>) -> Result<(), String> {
+pub fn check_releases<'a>(to: &str, versions: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
     let new = Release::of(to);
     for old in versions.map(Release::of) {
         let follows = [Release { minor: old.minor + 1, ..old }, Release { major: old.major + 1, minor: 0 }];
         if new < old {
-            return Err(format!("{to} is older than release {old}; hint: there is no downgrade"));
+            return Err(hinted(format!("{to} is older than release {old}"), "there is no downgrade"));
         }
         if new != old && !follows.contains(&new) {
-            return Err(format!(
-                "{to} does not follow release {old}; hint: take each release in turn, and finish each upgrade"
+            return Err(hinted(
+                format!("{to} does not follow release {old}"),
+                "take each release in turn, and finish each upgrade",
             ));
         }
     }

@@ -2,8 +2,9 @@
 
 use super::view::{ShownCluster, ShownRow};
 use crate::cli::client::{AdminConnection, ClientArgs};
-use crate::cli::exit::{self, ExitError};
+use crate::cli::exit;
 use crate::cli::output::{OutputTable, say};
+use crate::failure::{CommandFailure, reason};
 use anyhow::{Context, anyhow};
 use serde_json::Value;
 use std::time::Duration;
@@ -63,12 +64,7 @@ impl UpgradePort<'_> {
 
 /// Whether a node has answered, and said no.
 pub fn is_refusal(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ExitError>().is_some_and(|error| error.code == exit::FAILED)
-}
-
-/// An error's text without its hint.
-pub fn reason(error: &anyhow::Error) -> String {
-    format!("{error:#}").split("; hint: ").next().unwrap_or_default().to_owned()
+    error.downcast_ref::<CommandFailure>().is_some_and(|failure| failure.status == Some(exit::FAILED))
 }
 
 /// Ends a wait before its limit.

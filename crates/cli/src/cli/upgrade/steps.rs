@@ -2,9 +2,10 @@
 
 use super::UpgradeArgs;
 use super::plan::{UpgradeGoal, UpgradeNode};
-use super::port::{Hopeless, UpgradePort, is_refusal, reason, until, wait};
+use super::port::{Hopeless, UpgradePort, is_refusal, until, wait};
 use super::view::ShownRow;
 use crate::cli::output::say;
+use crate::failure::reason;
 use anyhow::{Context, anyhow, ensure};
 use futures::future::join_all;
 use humantime::format_duration;

@@ -3,6 +3,7 @@
 use super::kerberos::{self, GSS, SSPI};
 use super::settings::{LoginSettings, ServerHost};
 use super::wire::{ACCEPTED, ServerIo, message, read_request, send};
+use crate::failure::hinted;
 use anyhow::{bail, ensure};
 use bytes::BytesMut;
 use postgres_protocol::authentication::md5_hash;
@@ -49,10 +50,11 @@ pub async fn authenticate(
         GSS => "gss",
         SSPI => "sspi",
         _ if offers(SCRAM_SHA_256) || offers(SCRAM_SHA_256_PLUS) => "scram-sha-256",
-        _ => bail!(
-            "the server asks for OAuth or another method that is not supported; hint: have its pg_hba.conf admit this \
+        _ => bail!(hinted(
+            "the server asks for OAuth or another method that is not supported",
+            "have its pg_hba.conf admit this \
              login by a password or a certificate"
-        ),
+        )),
     };
     ensure!(
         settings.get("require_auth").is_none_or(|rule| allows(rule, method)),

@@ -6,7 +6,8 @@ use super::parameters::LoginParameters;
 use super::settings::LoginSettings;
 use super::wire::{ACCEPTED, ServerIo, message, read_request, read_startup, receive, send};
 use crate::cli::migrate::unprivileged;
-use anyhow::{Context, ensure};
+use crate::failure::hinted;
+use anyhow::ensure;
 use quorate_reconfig_agent::instance::package_directories;
 use std::net::Ipv4Addr;
 use tokio::net::{TcpListener, TcpStream};
@@ -20,7 +21,10 @@ pub const SSPI: u32 = 9;
 pub async fn log_in(server: &mut dyn ServerIo, settings: &LoginSettings, host: &str) -> anyhow::Result<()> {
     ensure!(
         !rustix::process::geteuid().is_root(),
-        "the server asks for Kerberos, which root cannot use; hint: run kinit and this command as another user, with --url"
+        hinted(
+            "the server asks for Kerberos, which root cannot use",
+            "run kinit and this command as another user, with --url"
+        )
     );
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let mut place = LoginParameters::of_addresses(&listener.local_addr()?.to_string());
@@ -38,7 +42,8 @@ async fn run_psql(place: &LoginParameters) -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(package_directories());
     let program = directories.map(|directory| directory.join("psql")).find(|file| file.exists());
-    let program = program.context("the server asks for Kerberos, which needs psql; hint: add it to PATH")?;
+    let program =
+        program.ok_or_else(|| hinted("the server asks for Kerberos, which needs psql", "add it to PATH"))?;
     let mut psql = Command::from(unprivileged::command(&program)?);
     psql.envs(std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"KRB5")));
     psql.args(["--no-psqlrc", "--no-password", "--dbname", &place.url()]).kill_on_drop(true);
@@ -46,7 +51,10 @@ async fn run_psql(place: &LoginParameters) -> anyhow::Result<()> {
     let complaint = String::from_utf8_lossy(&output.stderr);
     // The first part of libpq's message names the loopback port.
     let reason = complaint.split_once("failed: ").map_or(&*complaint, |(_, reason)| reason).trim();
-    ensure!(output.status.success(), "Kerberos has failed: {reason}; hint: get a ticket by kinit");
+    ensure!(
+        output.status.success(),
+        hinted(format!("Kerberos has failed: {reason}"), "get a ticket by kinit")
+    );
     Ok(())
 }
 

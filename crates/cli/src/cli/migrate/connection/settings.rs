@@ -1,6 +1,7 @@
 //! Completes a connection string from the service file, the environment and the home directory, in libpq's order.
 
 use super::parameters::LoginParameters;
+use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use quorate_reconfig_agent::instance::OsUser;
 use std::os::unix::fs::PermissionsExt;
@@ -86,15 +87,24 @@ impl LoginSettings {
         }
         ensure!(
             all.get("gssencmode") != Some("require"),
-            "GSSAPI encryption is not supported; hint: give sslmode=verify-full instead of gssencmode=require"
+            hinted(
+                "GSSAPI encryption is not supported",
+                "give sslmode=verify-full instead of gssencmode=require"
+            )
         );
         for name in all.0.keys() {
             ensure!(
                 !name.starts_with("oauth_"),
-                "OAuth is not supported; hint: remove {name}, and log in by a password or a certificate"
+                hinted(
+                    "OAuth is not supported",
+                    format!("remove {name}, and log in by a password or a certificate")
+                )
             );
             let is_known = [WITH_VARIABLE, WITHOUT_VARIABLE, IGNORED].iter().any(|names| is_in(names, name));
-            ensure!(is_known, "the connection parameter {name} is not supported; hint: correct or remove it");
+            ensure!(
+                is_known,
+                hinted(format!("the connection parameter {name} is not supported"), "correct or remove it")
+            );
         }
         for (name, choices) in CHOICES {
             ensure!(
@@ -150,15 +160,14 @@ impl LoginSettings {
     }
 
     pub(super) fn password_for(&self, host: &ServerHost) -> anyhow::Result<String> {
-        const MISSING: &str = "the server asks for a password; hint: give it in PGPASSWORD or ~/.pgpass";
+        let missing = || hinted("the server asks for a password", "give it in PGPASSWORD or ~/.pgpass");
         if let Some(password) = self.get("password") {
             return Ok(password.to_owned());
         }
-        let file = self.existing_path("passfile").context(MISSING)?;
+        let file = self.existing_path("passfile").ok_or_else(missing)?;
         ensure!(
             file.metadata()?.permissions().mode() & 0o077 == 0,
-            "other users have access to {}; hint: give it the mode 600",
-            file.display()
+            hinted(format!("other users have access to {}", file.display()), "give it the mode 600")
         );
         let text = read(file)?;
         let port = host.port.to_string();
@@ -166,7 +175,7 @@ impl LoginSettings {
         let user = self.get("user").unwrap_or_default();
         let local = SOCKET_DIRECTORIES.contains(&host.name.as_str()).then_some("localhost");
         let mut names = local.into_iter().chain([host.name.as_str()]);
-        names.find_map(|name| password_in(&text, [name, &port, database, user])).context(MISSING)
+        names.find_map(|name| password_in(&text, [name, &port, database, user])).ok_or_else(missing)
     }
 }
 
@@ -187,7 +196,7 @@ fn find_service(service: &str, home: &Path) -> anyhow::Result<LoginParameters> {
             return Ok(found);
         }
     }
-    bail!("the service {service} is not defined; hint: name its file in PGSERVICEFILE")
+    bail!(hinted(format!("the service {service} is not defined"), "name its file in PGSERVICEFILE"))
 }
 
 fn service_in(text: &str, service: &str) -> anyhow::Result<Option<LoginParameters>> {
@@ -200,9 +209,10 @@ fn service_in(text: &str, service: &str) -> anyhow::Result<Option<LoginParameter
     for (line, number) in lines.take_while(|(line, _)| !line.starts_with('[')) {
         match line.split_once('=') {
             _ if line.is_empty() || line.starts_with('#') => {}
-            _ if line.starts_with("ldap") => bail!(
-                "line {number} is an LDAP lookup, which is not supported; hint: give its result in the URL"
-            ),
+            _ if line.starts_with("ldap") => bail!(hinted(
+                format!("line {number} is an LDAP lookup, which is not supported"),
+                "give its result in the URL"
+            )),
             Some((name, value)) => all.set_default(name, value),
             _ => bail!("line {number} is not NAME=VALUE"),
         }

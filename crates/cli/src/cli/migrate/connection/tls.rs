@@ -3,6 +3,7 @@
 
 use super::settings::LoginSettings;
 use super::wire::send;
+use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::BytesMut;
@@ -84,8 +85,8 @@ fn private_key(settings: &LoginSettings) -> anyhow::Result<PrivateKeyDer<'static
         bytes = output_of(Command::new("openssl").args(arguments).env("KEY_PASSWORD", password))?;
     }
     let key = PrivateKeyDer::from_pem_slice(&bytes).ok().or_else(|| PrivateKeyDer::try_from(bytes).ok());
-    key.with_context(|| {
-        format!("{file} has no private key; hint: if it is encrypted, give sslpassword in a service file")
+    key.ok_or_else(|| {
+        hinted(format!("{file} has no private key"), "if it is encrypted, give sslpassword in a service file")
     })
 }
 

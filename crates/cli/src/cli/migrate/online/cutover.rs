@@ -6,7 +6,8 @@ use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::until_signal;
 use crate::cli::migrate::session::DriverSession;
 use crate::cli::output::say;
-use anyhow::{Context, anyhow, bail, ensure};
+use crate::failure::{add_hint, hinted};
+use anyhow::{Context, bail, ensure};
 use quorate_model::slots::is_of_import;
 use quorate_proxy::sql::server::identifier;
 use std::time::{Duration, Instant};
@@ -121,8 +122,9 @@ impl OnlineImport<'_> {
         };
         let limit = if is_real { Duration::from_secs(max_pause) } else { Duration::MAX };
         let too_long = || {
-            anyhow!(
-                "the cutover has taken more than {max_pause} s; hint: see that quorate status is ok. If it is, give tables a primary key, or raise --max-pause"
+            hinted(
+                format!("the cutover has taken more than {max_pause} s"),
+                "see that quorate status is ok. If it is, give tables a primary key, or raise --max-pause",
             )
         };
         let rows = tokio::time::timeout(limit, complete).await.map_err(|_| too_long())??;
@@ -150,7 +152,10 @@ impl OnlineImport<'_> {
             }
             ensure!(
                 !is_closed || link.source.row::<u32>(PREPARED).await? == 0,
-                "it has prepared transactions; hint: commit them or roll them back, and repeat the command"
+                hinted(
+                    "it has prepared transactions",
+                    "commit them or roll them back, and repeat the command"
+                )
             );
             let others = format!(
                 "SELECT to_jsonb(slot_name) FROM pg_replication_slots WHERE database = current_database() AND slot_name <> '{}';",
@@ -163,9 +168,10 @@ impl OnlineImport<'_> {
                 .into_iter()
                 .find(|slot| is_closed && is_of_import(slot));
             if let Some(slot) = other {
-                bail!(
-                    "another import follows it too, with the slot {slot}; hint: give --abort to that one first"
-                );
+                bail!(hinted(
+                    format!("another import follows it too, with the slot {slot}"),
+                    "give --abort to that one first"
+                ));
             }
             link.check_definitions().await?;
             link.check_extension_tables().await?;
@@ -173,7 +179,7 @@ impl OnlineImport<'_> {
             let rows = rest::copy_rest(link, is_closed).await?;
             ensure!(
                 link.generation().await? == verified,
-                "a table was altered since it was verified; hint: repeat the command"
+                hinted("a table was altered since it was verified", "repeat the command")
             );
             ensure!(
                 !is_closed || link.source.row::<u32>(&evict(&link.name, false)).await? == 0,
@@ -199,13 +205,21 @@ impl OnlineImport<'_> {
         let began = Instant::now();
         loop {
             break match roll_back().await {
-                Ok(count) if count == databases.len() => error.context("the cutover is rolled back, and the source is in use"),
-                Ok(_) => error.context("the cutover was interrupted after a copy had opened; hint: repeat the command, which ends it"),
+                Ok(count) if count == databases.len() => {
+                    error.context("the cutover is rolled back, and the source is in use")
+                }
+                Ok(_) => add_hint(
+                    error.context("the cutover was interrupted after a copy had opened"),
+                    "repeat the command, which ends it",
+                ),
                 Err(_) if began.elapsed() < ROLLBACK_LIMIT => {
                     tokio::time::sleep(POLL).await;
                     continue;
                 }
-                Err(second) => anyhow!("{error:#}. The source may still be closed: {second:#}; hint: repeat the command, which opens one side"),
+                Err(second) => hinted(
+                    format!("{error:#}. The source may still be closed: {second:#}"),
+                    "repeat the command, which opens one side",
+                ),
             };
         }
     }

@@ -7,6 +7,7 @@ use crate::cli::migrate::plan::PlannedDatabase;
 use crate::cli::migrate::programs::LongStep;
 use crate::cli::migrate::rows::{PLAIN_OUTPUT, StoredRelation, open_for_reading};
 use crate::cli::migrate::session::DriverSession;
+use crate::failure::hinted;
 use anyhow::{bail, ensure};
 use serde::Deserialize;
 use std::time::{Duration, Instant};
@@ -111,8 +112,11 @@ impl<'a> DatabaseLink<'a> {
         };
         ensure!(
             is_same,
-            "its definitions or settings have changed at the source since the import began; hint: give --abort and begin again. Or make \
+            hinted(
+                "its definitions or settings have changed at the source since the import began",
+                "give --abort and begin again. Or make \
              the same changes in the copy, by GRANT LOGIN, and give --redefined"
+            )
         );
         Ok(())
     }
@@ -177,18 +181,21 @@ impl<'a> DatabaseLink<'a> {
                 sender = (pid, Instant::now());
             }
             if progress.2.elapsed() > STALL_LIMIT && sender.1.elapsed() < STEADY_AFTER {
-                bail!(
-                    "the copy does not follow its source; hint: quorate logs {}.{copy} tells why",
-                    self.server
-                );
+                bail!(hinted(
+                    "the copy does not follow its source",
+                    format!("quorate logs {}.{copy} tells why", self.server)
+                ));
             }
             if lag < least.0 {
                 least = (lag, Instant::now());
             }
             ensure!(
                 least.1.elapsed() < OUTRUN_LIMIT,
-                "the copy has not come closer to its source for an hour, and follows on; hint: repeat the command when the source \
+                hinted(
+                    "the copy has not come closer to its source for an hour, and follows on",
+                    "repeat the command when the source \
                  writes less, or give --abort"
+                )
             );
             let grows = if lag > 2 * least.0 {
                 ", and the source writes faster than one process can apply"
@@ -215,7 +222,8 @@ pub async fn record_definitions(
 }
 
 fn is_lost(what: &str) -> anyhow::Error {
-    anyhow::anyhow!(
-        "the source has lost the import's {what}, as by a failover; hint: give --abort, and begin again"
+    hinted(
+        format!("the source has lost the import's {what}, as by a failover"),
+        "give --abort, and begin again",
     )
 }

@@ -23,6 +23,7 @@ use super::options::WorkArgs;
 use super::plan::PlannedDatabase;
 use super::programs::{LongStep, until_signal};
 use super::session::DriverSession;
+use crate::failure::hinted;
 use anyhow::Context;
 use link::DatabaseLink;
 use std::time::{Duration, Instant};
@@ -97,8 +98,10 @@ impl OnlineImport<'_> {
         let comparison = verify::verify(self, &link).await?;
         anyhow::ensure!(
             comparison.differences.is_empty(),
-            "the copy differs from the source: {}; hint: give --abort, and begin again",
-            some_of(&comparison.differences)
+            hinted(
+                format!("the copy differs from the source: {}", some_of(&comparison.differences)),
+                "give --abort, and begin again"
+            )
         );
         if ending != Ending::Follow {
             link.writer.run_generated(rest::REFRESH_VIEWS).await?;
@@ -139,7 +142,10 @@ impl OnlineImport<'_> {
             }
             anyhow::ensure!(
                 progress.1.elapsed() < SEEDING_LIMIT,
-                "its copies in the other region make no progress: {detail}; hint: see SHOW GEO, and repeat the command"
+                hinted(
+                    format!("its copies in the other region make no progress: {detail}"),
+                    "see SHOW GEO, and repeat the command"
+                )
             );
             step.show(1, &format!(", {detail}"));
             tokio::time::sleep(POLL).await;

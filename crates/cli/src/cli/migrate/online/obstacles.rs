@@ -3,7 +3,7 @@
 use super::link::PROPERTIES;
 use crate::cli::migrate::compare::RELATIONS;
 use crate::cli::migrate::findings::FindingKind::{Note, Obstacle};
-use crate::cli::migrate::findings::{ImportFindings, some_of};
+use crate::cli::migrate::findings::{FindingSubject, ImportFindings, some_of};
 use crate::cli::migrate::login::ServerLogin;
 use crate::cli::migrate::plan::{ImportPlan, MAINTENANCE};
 use crate::cli::migrate::rows::UNTRUSTED_CALLERS;
@@ -47,7 +47,7 @@ pub async fn find_obstacles(
     let count = followed.len();
     for (at, database) in followed.into_iter().enumerate() {
         let facts: OnlineFacts = login.to(&database.source.name).row(&query).await?;
-        let subject = format!("database {}", database.source.name);
+        let subject = FindingSubject::Database(database.source.name.clone());
         if !is_upgrade {
             of_rights(&facts, &subject, (at == 0).then_some(count), &mut plan.findings);
         }
@@ -58,8 +58,13 @@ pub async fn find_obstacles(
 }
 
 /// `count` is that of the databases, with the first of them.
-fn of_rights(facts: &OnlineFacts, subject: &str, count: Option<usize>, findings: &mut ImportFindings) {
-    let mut add = |is_obstacle: bool, subject: &str, text: &str, remedy: &str| {
+fn of_rights(
+    facts: &OnlineFacts,
+    subject: &FindingSubject,
+    count: Option<usize>,
+    findings: &mut ImportFindings,
+) {
+    let mut add = |is_obstacle: bool, subject: &FindingSubject, text: &str, remedy: &str| {
         if is_obstacle {
             findings.add(Obstacle, subject, text, format!("{remedy}; or give --offline"));
         }
@@ -72,29 +77,29 @@ fn of_rights(facts: &OnlineFacts, subject: &str, count: Option<usize>, findings:
         "at the source's admin port, ALTER DATABASE … SET logical = 'on'",
     );
     if let Some(count) = count {
-        add(facts.is_standby, "source", "it is a standby", "name its primary");
+        add(facts.is_standby, &FindingSubject::Source, "it is a standby", "name its primary");
         add(
             facts.has_any_standby_vote,
-            "source",
+            &FindingSubject::Source,
             "the import would become its synchronous standby",
             "name the standbys in synchronous_standby_names, in place of *",
         );
         add(
             !is_quorate && !is_logical,
-            "source",
+            &FindingSubject::Source,
             "its wal_level is not logical",
             "set wal_level = logical there, and restart it",
         );
         add(
             !facts.may_replicate && (is_logical || !is_quorate),
-            "source",
+            &FindingSubject::Source,
             "this login lacks REPLICATION",
             "give it that attribute",
         );
         let text = format!("it needs {count} free replication slots and WAL senders");
         add(
             !is_quorate && facts.free_slots < count as i64,
-            "source",
+            &FindingSubject::Source,
             &text,
             "raise max_replication_slots and max_wal_senders there",
         );
@@ -110,7 +115,7 @@ fn of_rights(facts: &OnlineFacts, subject: &str, count: Option<usize>, findings:
     );
 }
 
-fn of_contents(facts: &OnlineFacts, subject: &str, findings: &mut ImportFindings) {
+fn of_contents(facts: &OnlineFacts, subject: &FindingSubject, findings: &mut ImportFindings) {
     let megabytes = |bytes: u64| bytes.div_ceil(1_000_000);
     if !facts.triggers.is_empty() {
         let text = format!("the triggers {} would fire in the copy too", some_of(&facts.triggers));

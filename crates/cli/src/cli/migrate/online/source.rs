@@ -7,6 +7,7 @@ use crate::cli::migrate::plan::MAINTENANCE;
 use crate::cli::migrate::session::DriverSession;
 use crate::cli::migrate::target::{TargetFacts, TargetServer};
 use crate::cli::output::say;
+use crate::failure::hinted;
 use anyhow::{Context, ensure};
 use quorate_model::slots::IMPORT_PREFIX;
 use quorate_proxy::sql::server::{identifier, literal};
@@ -63,7 +64,7 @@ impl ImportSource<'_> {
             }
             tokio::time::sleep(super::POLL).await;
         }
-        anyhow::bail!("another command works on this import; hint: wait for it, or stop it with Ctrl-C")
+        anyhow::bail!(hinted("another command works on this import", "wait for it, or stop it with Ctrl-C"))
     }
 
     /// It follows a database's name in `SHOW IMPORTS`, since two sources may have the same.
@@ -200,9 +201,11 @@ impl ImportSource<'_> {
         }
         ensure!(
             state.moved.is_empty() || !state.importing.is_empty(),
-            "the cutover of {} has happened; hint: to go back and lose what was written since, drop it here, and then run \
-             ALTER DATABASE … ALLOW_CONNECTIONS true at the source",
-            some_of(&state.moved)
+            hinted(
+                format!("the cutover of {} has happened", some_of(&state.moved)),
+                "to go back and lose what was written since, drop it here, and then run \
+             ALTER DATABASE … ALLOW_CONNECTIONS true at the source"
+            )
         );
         say(&format!(
             "Dropped the copies of {}, and all that was made for them at the source. The server, its roles and the databases \

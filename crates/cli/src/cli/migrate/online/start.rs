@@ -12,7 +12,8 @@ use crate::cli::migrate::rows::PLAIN_OUTPUT;
 use crate::cli::migrate::scripts;
 use crate::cli::migrate::session::DriverSession;
 use crate::cli::output::say;
-use anyhow::{Context, anyhow};
+use crate::failure::{hinted, reason};
+use anyhow::Context;
 use futures::StreamExt;
 use quorate_admin::language::quote;
 use quorate_model::imports::SUBSCRIPTION;
@@ -103,7 +104,7 @@ impl OnlineImport<'_> {
                 Some(_) => "the server must admit passwords from the nodes' own addresses; see its allow and client_auth",
                 None => "have pg_hba.conf admit that role from all nodes, or give --source-for-nodes; --abort gives up",
             };
-            anyhow!("the nodes cannot follow the source: {error:#}; hint: {hint}")
+            hinted(format!("the nodes cannot follow the source: {error:#}"), hint)
         })?;
 
         publish(&source, &name, database).await?;
@@ -154,7 +155,10 @@ impl OnlineImport<'_> {
         while !source.row::<bool>(IS_READY).await? {
             anyhow::ensure!(
                 began.elapsed() < RESTARTS_LIMIT,
-                "its replicas have not restarted with wal_level = logical; hint: see SHOW PARAMETERS, and repeat the command"
+                hinted(
+                    "its replicas have not restarted with wal_level = logical",
+                    "see SHOW PARAMETERS, and repeat the command"
+                )
             );
             step.show(1, ", see SHOW PARAMETERS");
             // The application may create further unlogged tables before the switchover.
@@ -195,8 +199,9 @@ impl OnlineImport<'_> {
                 .or(std::env::var("PGPASSWORD").ok())
                 .filter(|_| origin.upgraded.is_none());
             let own = own.ok_or_else(|| {
-                anyhow!(
-                    "{error:#}; hint: give this login's password in PGPASSWORD, so that the nodes can use it"
+                hinted(
+                    reason(&error),
+                    "give this login's password in PGPASSWORD, so that the nodes can use it",
                 )
             })?;
             say(

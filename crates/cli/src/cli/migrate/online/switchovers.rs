@@ -4,9 +4,11 @@
 use super::unlogged::REMEDY;
 use super::{ImportSource, POLL};
 use crate::cli::migrate::findings::FindingKind::{Note, Obstacle};
+use crate::cli::migrate::findings::FindingSubject;
 use crate::cli::migrate::findings::ImportFindings;
 use crate::cli::migrate::programs::LongStep;
 use crate::cli::output::say;
+use crate::failure::hinted;
 use anyhow::{Context, ensure};
 use quorate_model::slots::{IMPORT_RETRY_INTERVAL, RETRY_INTERVAL, WAL_LEVEL};
 use std::collections::BTreeMap;
@@ -42,7 +44,7 @@ impl ImportSource<'_> {
         if !self.needs_switchover(database, true).await? {
             return Ok(());
         }
-        let subject = format!("database {database}");
+        let subject = FindingSubject::Database(database.to_owned());
         match self.check_unlogged(database).await? {
             Ok(names) if names.is_empty() => {}
             Ok(names) => {
@@ -144,7 +146,12 @@ impl ImportSource<'_> {
         while let Some(pending) = self.pending_change(database).await? {
             ensure!(
                 began.elapsed() < RESTARTS_LIMIT,
-                "{database} has not switched over, so any unlogged tables stay logged: {pending}; hint: see SHOW PARAMETERS, and repeat the command"
+                hinted(
+                    format!(
+                        "{database} has not switched over, so any unlogged tables stay logged: {pending}"
+                    ),
+                    "see SHOW PARAMETERS, and repeat the command"
+                )
             );
             step.show(1, &format!(", {pending}"));
             self.make_new_tables_logged(database).await?;

@@ -7,7 +7,8 @@ use super::ImportSource;
 use crate::cli::migrate::findings::some_of;
 use crate::cli::migrate::session::SqlScript;
 use crate::cli::output::{printable, say};
-use anyhow::{anyhow, bail};
+use crate::failure::hinted;
+use anyhow::bail;
 use quorate_proxy::sql::server::literal;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,8 +145,7 @@ impl ImportSource<'_> {
         if relations.is_empty() {
             return Ok(());
         }
-        let changes =
-            script_to_log(&relations).map_err(|error| anyhow!("{}; hint: {REMEDY}", cannot_keep(&error)))?;
+        let changes = script_to_log(&relations).map_err(|error| hinted(cannot_keep(&error), REMEDY))?;
         say(&format!("{database}: making {} logged until after the switchover", names(&relations)));
         let record = self.record_name();
         let original = BTreeMap::from_iter(relations.iter().map(|one| (one.oid, one.was_unlogged)));
@@ -160,7 +160,7 @@ impl ImportSource<'_> {
             login.run_script(&changes).await
         };
         change.await.map_err(|error| {
-            anyhow!("{}; hint: repeat the command when no long transaction uses them", cannot_keep(&error))
+            hinted(cannot_keep(&error), "repeat the command when no long transaction uses them")
         })
     }
 
@@ -175,10 +175,12 @@ impl ImportSource<'_> {
             self.login.to(database).run_script(&script).await
         };
         restore.await.map_err(|error| {
-            anyhow!(
-                "{} have their rows, but may still be logged: {error:#}; hint: repeat the command, or leave them so by \
-                 DROP PUBLICATION {record}",
-                names(&relations)
+            hinted(
+                format!("{} have their rows, but may still be logged: {error:#}", names(&relations)),
+                format!(
+                    "repeat the command, or leave them so by \
+                 DROP PUBLICATION {record}"
+                ),
             )
         })
     }

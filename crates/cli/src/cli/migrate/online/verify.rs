@@ -8,6 +8,7 @@ use crate::cli::migrate::compare::Comparison;
 use crate::cli::migrate::connection::ServerRefusal;
 use crate::cli::migrate::programs::LongStep;
 use crate::cli::migrate::session::DriverSession;
+use crate::failure::hinted;
 use anyhow::bail;
 use std::time::Duration;
 
@@ -62,7 +63,8 @@ async fn take_snapshots(locker: &DriverSession, link: &DatabaseLink<'_>, table: 
         tokio::time::sleep(super::POLL * (attempt + 1)).await;
         link.catch_up().await?;
     }
-    bail!(
-        "{table} cannot be verified, since long transactions write to it all the time; hint: repeat the command at a quieter time"
-    )
+    bail!(hinted(
+        format!("{table} cannot be verified, since long transactions write to it all the time"),
+        "repeat the command at a quieter time"
+    ))
 }
