@@ -176,6 +176,7 @@ def faults(browser: Browser, demo: Demo, pictures: Path) -> None:
     demo.rows("ALTER DATABASE demo.app SET failover = 'suspended'")
     os.kill(demo.nodes[lost]["pid"], signal.SIGKILL)
     tab.shows("The cluster is critical")
+    tab.shows("ALTER DATABASE demo.app SET failover = automatic")
     of_lost.shows(f"{lost} does not answer")
     of_lost.page.screenshot(path=pictures / "offline.png")
     of_lost.page.close()

@@ -1,8 +1,8 @@
 //! Evaluates what the nodes have found out about their machines and the ways between them. Pure.
 
 use crate::inspection::{Examination, Vitals};
-use crate::problems::survey::of_missing_backups;
 use crate::problems::{Problem, ProblemSubject};
+use crate::survey::of_missing_backups;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
 use quorate_model::{NodeId, PartitionMap};

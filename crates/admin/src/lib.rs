@@ -32,6 +32,7 @@ mod revocation;
 pub mod secrets;
 pub mod statement;
 pub mod statements;
+mod survey;
 pub mod timestamp;
 pub mod unlogged;
 mod wake;
@@ -42,6 +43,7 @@ pub use port::server::AdminServer;
 pub use port::{server, socket};
 pub use quorate_model::SqlError as AdminError;
 pub use statement::{INCOMPLETE_AUDIT, STALE_MAP};
+pub use survey::of_disk as disk_problem;
 
 #[cfg(test)]
 mod tests;

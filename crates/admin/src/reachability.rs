@@ -1,5 +1,6 @@
 //! Which nodes answer. The log, `/healthz`, the admin port and systemd all say it in these words.
 
+use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use quorate_model::NodeId;
 use quorate_partition_map::MapCopy;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,7 @@ impl Reachability {
     }
 
     /// Who answers and who is missing, if too few voters answer.
-    pub(crate) fn missing_majority(&self) -> Option<String> {
+    fn missing_majority(&self) -> Option<String> {
         if self.voters.is_empty() && self.nodes.len() <= 1 {
             return Some("no other node is known yet, and no seed answers".to_owned());
         }
@@ -52,7 +53,7 @@ impl Reachability {
     }
 
     /// Those that answer and have no usable copy of a map that exists.
-    pub(crate) fn emptied_voters(&self) -> BTreeSet<NodeId> {
+    fn emptied_voters(&self) -> BTreeSet<NodeId> {
         let exists = self.copies.values().any(|copy| copy.last.is_some_and(|(_, index)| index > 0));
         let is_emptied = |node: &NodeId| exists && self.copies.get(node).is_some_and(|copy| !copy.can_vote);
         self.voters.iter().copied().filter(is_emptied).collect()
@@ -71,13 +72,18 @@ impl Reachability {
 
     /// The next step for a cluster without a majority.
     pub fn advice(&self) -> Option<String> {
-        let command = format!(
-            "run quorate recover-cluster on {}",
-            self.names(&[*self.best_survivors().first()?].into())
-        );
-        Some(match self.is_map_lost() {
-            true => format!("no majority can form again; {command}"),
-            false => format!("start the missing nodes; only if they are lost for good, {command}"),
+        Some(Problem::new(ProblemSubject::Cluster(String::new()), self.problem()?).next_step())
+    }
+
+    /// `None` if enough voters answer.
+    pub(crate) fn problem(&self) -> Option<ProblemKind> {
+        let nodes = self.missing_majority()?;
+        Some(match self.best_survivors().first().map(|node| self.names(&[*node].into())) {
+            Some(survivor) if self.is_map_lost() => {
+                ProblemKind::MapLost { nodes: self.names(&self.emptied_voters()), survivor }
+            }
+            Some(survivor) => ProblemKind::NoMajority { nodes, survivor },
+            None => ProblemKind::NeverJoined { nodes },
         })
     }
 
@@ -121,7 +127,7 @@ mod tests {
         let lost = of([None, Some(9), None]);
         assert!(
             lost.shortfall().unwrap().ends_with("lost on db1, db3")
-                && lost.advice().unwrap().ends_with("on db2")
+                && lost.advice().unwrap().ends_with("on db2.")
         );
     }
 

@@ -8,7 +8,9 @@
 
 use crate::admin::AdminContext;
 use crate::reachability::Reachability;
-use quorate_model::{DiskContent, DiskReport, DiskState};
+use quorate_admin::disk_problem;
+use quorate_admin::problems::{Problem, ProblemSubject};
+use quorate_model::DiskReport;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -71,16 +73,8 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
         format!("this node's copy of the partition map does not work: {fault}; hint: it is opened again by itself, as soon as a majority of intact voters answers and its disk can be written; delete nothing")
     });
     let disks = disks.iter().filter_map(|disk| {
-        let hint = match disk.state {
-            DiskState::Healthy => return None,
-            DiskState::NearlyFull => "make room there, or give it a larger disk",
-            DiskState::Full if disk.keeps(DiskContent::Copies) => {
-                "make room there: copies of databases on this node wait for it, and go on by themselves"
-            }
-            DiskState::Full => "make room there",
-            DiskState::Failing(_) => "look at the machine's kernel log, and replace the disk if it is broken",
-        };
-        Some(format!("{disk}; hint: {hint}"))
+        let problem = Problem::new(ProblemSubject::Node(String::new()), disk_problem(disk)?);
+        Some(format!("{disk}; hint: {}", problem.next_step()))
     });
     disks.chain(map).collect()
 }
@@ -147,7 +141,7 @@ fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_model::NodeId;
+    use quorate_model::{DiskContent, DiskState, NodeId};
 
     fn of(unconfirmed: u64, answering: u64) -> Readiness {
         let nodes = (1..=4).map(NodeId).map(|node| (node, node.to_string())).collect();
@@ -171,7 +165,7 @@ mod tests {
         let reported = warnings(&[disk(DiskState::Healthy), disk(DiskState::Full)], None);
         let [reported] = reported.as_slice() else { panic!("{reported:?}") };
         assert!(
-            reported.starts_with("the disk of /data is full: 12 MB of 300 MB free; hint: make room"),
+            reported.starts_with("the disk of /data is full: 12 MB of 300 MB free; hint: Make room"),
             "{reported}"
         );
         let reported = warnings(&[disk(DiskState::Healthy)], Some("no space left"));

@@ -128,7 +128,7 @@ pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatemen
             None | Some(Directive::Up | Directive::UpHeading) => continue,
             Some(Directive::Unsupported) => {
                 return refuse(
-                    "is a directive of another migration tool, which Quorate does not follow; \
+                    "is a directive of another migration tool, which Quorate does not follow\n\
                      hint: write what it does in plain SQL, and remove the line",
                 );
             }
@@ -156,7 +156,7 @@ pub(crate) fn check(comments: &[ScriptComment<'_>], statements: &[ScriptStatemen
         let end = next_up.map_or(usize::MAX, |later| comments[later].line);
         if !after.iter().take_while(|statement| statement.line <= end).all(has_no_effect) {
             return refuse(
-                "begins a section that undoes the migration, and Quorate would run that too; \
+                "begins a section that undoes the migration, and Quorate would run that too\n\
                  hint: move the section to a file whose name ends in .down.sql, or delete it; \
                  if the comment is only a remark, reword it",
             );

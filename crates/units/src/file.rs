@@ -83,7 +83,7 @@ impl DeploymentUnit {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
             let is_escape = error.message().contains("escape") || error.message().contains("unicode");
             let hint =
-                if is_escape { "; hint: write a path with /, and a pattern in single quotes" } else { "" };
+                if is_escape { "\nhint: write a path with /, and a pattern in single quotes" } else { "" };
             fault(format!("{}{hint}", crate::text::LineFault::after(before, error.message())))
         })?;
         let mut patterns = BTreeMap::new();
@@ -94,7 +94,7 @@ impl DeploymentUnit {
                     .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
             if !is_plain || BUILT_IN.contains(&name.as_str()) {
                 return Err(fault(format!(
-                    "a parameter cannot be called {name:?}; hint: use lower-case letters, digits and _, but not unit or server"
+                    "a parameter cannot be called {name:?}\nhint: use lower-case letters, digits and _, but not unit or server"
                 )));
             }
             if let Some(pattern) = &entry.pattern {
@@ -128,7 +128,7 @@ impl DeploymentUnit {
             scripts.insert(name.clone(), Arc::new(of));
         }
         if scripts.is_empty() {
-            return Err(fault("a unit needs a database; hint: add a line [database.app]".to_owned()));
+            return Err(fault("a unit needs a database\nhint: add a line [database.app]".to_owned()));
         }
         Ok(DeploymentUnit { file, patterns, scripts })
     }

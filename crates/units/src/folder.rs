@@ -32,14 +32,14 @@ fn check_subfolders(folder: &Path, mut pending: Vec<PathBuf>, named: &[PathBuf])
             }
         } else if layout::looks_like_script(&name) {
             let cause = format!(
-                "this file is in a subfolder, so it would not run; hint: put each migration directly into {} \
+                "this file is in a subfolder, so it would not run\nhint: put each migration directly into {} \
                  under a name such as 1_tables.sql, and move the subfolder elsewhere",
                 folder.display()
             );
             return Err(UnitError::in_file(&path, cause));
         }
     }
-    Err(UnitError::in_file(folder, "its subfolders have too many files to check; hint: move them elsewhere"))
+    Err(UnitError::in_file(folder, "its subfolders have too many files to check\nhint: move them elsewhere"))
 }
 
 /// Reads one file, or the scripts of a folder in their order. `named` has the canonical form of every path in the unit.

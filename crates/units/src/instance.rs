@@ -56,7 +56,7 @@ fn text_of(name: &str, value: &toml::Value) -> Result<String, String> {
         }
         _ => {
             return Err(format!(
-                "{name} needs a text or a number; hint: write a name with a dot in double quotes"
+                "{name} needs a text or a number\nhint: write a name with a dot in double quotes"
             ));
         }
     })
@@ -73,7 +73,7 @@ fn fill(template: &str, values: &Values) -> Result<String, String> {
         }
         let unknown = || {
             format!(
-                "{template:?} names no parameter after its {{; hint: there are {}; write {{{{ for a brace",
+                "{template:?} names no parameter after its {{\nhint: there are {}; write {{{{ for a brace",
                 Vec::from_iter(values.keys().map(String::as_str)).join(", ")
             )
         };
@@ -123,7 +123,7 @@ impl DeploymentUnit {
     fn values(&self, given: &Values) -> Result<Values, String> {
         if let Some(unknown) = given.keys().find(|name| !self.file.parameters.contains_key(*name)) {
             return Err(format!(
-                "the unit has no parameter {unknown:?}; hint: it has {}",
+                "the unit has no parameter {unknown:?}\nhint: it has {}",
                 self.parameters().join(", ")
             ));
         }
@@ -134,7 +134,7 @@ impl DeploymentUnit {
                 (None, Some(default)) => text_of(name, default)?,
                 (None, None) => {
                     return Err(format!(
-                        "the parameter {name} has no value; hint: give {name}=VALUE, or fill its column"
+                        "the parameter {name} has no value\nhint: give {name}=VALUE, or fill its column"
                     ));
                 }
             };
@@ -177,7 +177,7 @@ impl DeploymentUnit {
             let known = Vec::from_iter(
                 SettingGroup::Budget.settings().map(|setting| setting.name.trim_start_matches("budget_")),
             );
-            return Err(format!("{unknown} is no part of a budget; hint: it has {}", known.join(", ")));
+            return Err(format!("{unknown} is no part of a budget\nhint: it has {}", known.join(", ")));
         }
         let beside = [(GEO, &file.server.geo), (UNIT_PURPOSE, &file.purpose)];
         typed.extend(
@@ -197,7 +197,7 @@ impl DeploymentUnit {
             .chain(file.database.values().flat_map(|entry| entry.connect.iter().flatten()));
         for name in named.filter(|name| !roles.contains_key(*name) && **name != admin) {
             if let Some(meant) = quorate_model::suggest::closest(name, roles.keys().map(String::as_str)) {
-                return Err(format!("the unit has no role {name:?}; hint: did you mean {meant}?"));
+                return Err(format!("the unit has no role {name:?}\nhint: did you mean {meant}?"));
             }
         }
         let mut databases = Vec::new();

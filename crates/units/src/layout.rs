@@ -94,10 +94,10 @@ fn check_flyway<'a>(scripts: &[&'a str]) -> Result<(), LayoutFault<'a>> {
     let Some((lowest, _)) = versioned.iter().min() else { return Ok(()) };
     for &name in scripts {
         let cause = if name.starts_with("R__") || is_flyway_callback(name) {
-            "Flyway runs this file repeatedly, but Quorate would run it once, before all versions; \
+            "Flyway runs this file repeatedly, but Quorate would run it once, before all versions\n\
              hint: rename it as the next version, or move it out of the folder"
         } else if flyway_version(name, 'B').is_some_and(|baseline| baseline >= *lowest) {
-            "this Flyway baseline replaces earlier versions, but Quorate would run those too; \
+            "this Flyway baseline replaces earlier versions, but Quorate would run those too\n\
              hint: move it out of the folder"
         } else {
             continue;
@@ -108,7 +108,7 @@ fn check_flyway<'a>(scripts: &[&'a str]) -> Result<(), LayoutFault<'a>> {
         Some(pair) => Err(LayoutFault {
             name: pair[0].1,
             cause: format!(
-                "this file would run before {}, which has a lower version; \
+                "this file would run before {}, which has a lower version\n\
                  hint: write all versions with dots, as in V1.1__name.sql",
                 pair[1].1
             ),
@@ -152,13 +152,13 @@ pub(crate) fn select<'a>(names: &[&'a str]) -> Result<Vec<&'a str>, LayoutFault<
         names.into_iter().partition(|name| name.to_lowercase().ends_with(".sql"));
     for name in others {
         if name.to_lowercase().ends_with(".sql.txt") {
-            return refuse(name, "it would not run; hint: remove the .txt that an editor has added");
+            return refuse(name, "it would not run\nhint: remove the .txt that an editor has added");
         }
         let is_source_of_script = scripts.iter().any(|script| stem(script) == stem(name));
         if scripts.is_empty() || (looks_like_script(name) && !is_source_of_script) {
             return refuse(
                 name,
-                "this file would be ignored, because only files that end in .sql run; \
+                "this file would be ignored, because only files that end in .sql run\n\
                  hint: write it as such a file, or move it out of the folder",
             );
         }
@@ -168,7 +168,7 @@ pub(crate) fn select<'a>(names: &[&'a str]) -> Result<Vec<&'a str>, LayoutFault<
         if is_undo_file(name, &words) {
             return refuse(
                 name,
-                "this file is named as one that undoes a migration, but Quorate would run it; \
+                "this file is named as one that undoes a migration, but Quorate would run it\n\
                  hint: rename it to end in .down.sql, or move it out of the folder; \
                  if it is a forward migration, take the word such as \"down\" or \"reverse\" out of its name",
             );
@@ -176,7 +176,7 @@ pub(crate) fn select<'a>(names: &[&'a str]) -> Result<Vec<&'a str>, LayoutFault<
         if has_part(name, &OTHER_DIALECTS) {
             return refuse(
                 name,
-                "this file is for another database system, but Quorate would run it; hint: move it out of the folder",
+                "this file is for another database system, but Quorate would run it\nhint: move it out of the folder",
             );
         }
     }

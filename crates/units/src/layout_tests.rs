@@ -27,7 +27,7 @@ const MARKERS: [(&str, &str); 16] = [
 
 fn refused_line(text: &str) -> Option<usize> {
     let fault = ScriptFile::parse("1.sql", text, &[]).err()?;
-    assert!(fault.cause.contains("; hint: "), "{fault}");
+    assert!(fault.cause.contains("\nhint: "), "{fault}");
     Some(fault.line)
 }
 
@@ -108,7 +108,7 @@ fn a_folder_that_would_be_misread_is_refused() {
     ] {
         let message = load(names, "").unwrap_err();
         let culprit = format!("/m/{}: ", names.split(' ').next().unwrap());
-        assert!(message.contains(&culprit) && message.contains("; hint: "), "{message}");
+        assert!(message.contains(&culprit) && message.contains("\nhint: "), "{message}");
     }
 }
 

@@ -40,7 +40,7 @@ pub fn read(path: &std::path::Path) -> Result<String, UnitError> {
     const MAX_BYTES: u64 = 256 << 20;
     let fault = |why: &dyn std::fmt::Display| UnitError::in_file(path, why);
     if path.metadata().map_err(|error| fault(&error))?.len() > MAX_BYTES {
-        return Err(fault(&"it has more than 256 MB; hint: load large data with psql"));
+        return Err(fault(&"it has more than 256 MB\nhint: load large data with psql"));
     }
     text::decode(&std::fs::read(path).map_err(|error| fault(&error))?).map_err(|error| fault(&error))
 }

@@ -132,7 +132,7 @@ fn check_fits(instance: &UnitInstance, state: &InstanceState) -> Result<(), Unit
     Err(UnitError(match () {
         () if state.server.is_empty() => return Ok(()),
         () if has(UNIT.name) != instance.unit => format!(
-            "server {server} exists, and is no instance of {0}; hint: choose another name, or adopt it with ALTER SERVER {1} SET unit = '{0}'",
+            "server {server} exists, and is no instance of {0}\nhint: choose another name, or adopt it with ALTER SERVER {1} SET unit = '{0}'",
             instance.unit,
             identifier(server)
         ),
@@ -141,7 +141,7 @@ fn check_fits(instance: &UnitInstance, state: &InstanceState) -> Result<(), Unit
         }
         () => match newest.filter(|newest| *newest > instance.version) {
             Some(newest) => format!(
-                "{server} has version {newest}, and the file only {}; hint: undo a change by a higher version",
+                "{server} has version {newest}, and the file only {}\nhint: undo a change by a higher version",
                 instance.version
             ),
             None => return Ok(()),
@@ -285,7 +285,7 @@ pub fn plan_removal(server: &str, state: &InstanceState) -> Result<Vec<UnitStep>
     }
     if has(UNIT.name).is_empty() {
         return Err(UnitError(format!(
-            "server {server} is no instance of a unit; hint: use DROP DATABASE and DROP SERVER"
+            "server {server} is no instance of a unit\nhint: use DROP DATABASE and DROP SERVER"
         )));
     }
     let drop = |statement| UnitStep::Drop(Box::new(UnitStep::Admin(statement)));

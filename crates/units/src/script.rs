@@ -172,7 +172,7 @@ impl<'a> Splitter<'a> {
             let lines = self.text[first..].split_inclusive('\n');
             let length: usize = lines.take_while(|line| line.trim_end() != "\\.").map(str::len).sum();
             if first + length == self.text.len() {
-                return Err(self.fault("the rows of this COPY do not end; hint: end them with a line \\."));
+                return Err(self.fault("the rows of this COPY do not end\nhint: end them with a line \\."));
             }
             statement.rows = Some(self.text[first..first + length].to_owned());
             self.at = first + length + line_length(&self.text[first + length..]);
@@ -195,7 +195,7 @@ impl<'a> Splitter<'a> {
                 (line_length(rest), false)
             }
             [b'\\', ..] => {
-                return Err(self.fault("only psql knows commands with a backslash; hint: write SQL"));
+                return Err(self.fault("only psql knows commands with a backslash\nhint: write SQL"));
             }
             [b';', ..] if self.parentheses == 0 && self.blocks == 0 => return self.end(1),
             [b'\'' | b'"', ..] => {

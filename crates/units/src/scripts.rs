@@ -62,18 +62,18 @@ impl ScriptFile {
             let fault = |cause: String| Err(LineFault { line: statement.line, cause });
             if ends_transaction(statement) {
                 return fault(
-                    "a file is one transaction; hint: leave BEGIN and COMMIT out, or split the file"
+                    "a file is one transaction\nhint: leave BEGIN and COMMIT out, or split the file"
                         .to_owned(),
                 );
             }
             if has_transaction && changes_index_concurrently(statement) {
                 return fault(format!(
-                    "this statement cannot run in a transaction; hint: give it a migration of its own, with the line {NO_TRANSACTION:?}"
+                    "this statement cannot run in a transaction\nhint: give it a migration of its own, with the line {NO_TRANSACTION:?}"
                 ));
             }
             if let Some(unknown) = statement.parameters().find(|name| !parameters.contains(name)) {
                 return fault(format!(
-                    "the unit has no parameter {unknown}; hint: it has {}",
+                    "the unit has no parameter {unknown}\nhint: it has {}",
                     parameters.join(", ")
                 ));
             }

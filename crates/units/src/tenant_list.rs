@@ -59,7 +59,7 @@ pub fn parse(text: &str, parameters: &[&str]) -> Result<Vec<TenantRow>, LineFaul
     let Some([(at, header), body @ ..]) = best.filter(|table| known(&table[0].1) > 0) else {
         return Err(LineFault::after(
             "",
-            format!("no row names the columns; hint: begin with a header such as {}", parameters.join(",")),
+            format!("no row names the columns\nhint: begin with a header such as {}", parameters.join(",")),
         ));
     };
     let fault = |line: &usize, cause: String| Err(LineFault { line: *line, cause });
@@ -72,7 +72,7 @@ pub fn parse(text: &str, parameters: &[&str]) -> Result<Vec<TenantRow>, LineFaul
                 return fault(at, format!("two columns are called {name}"));
             }
             Some(meant) if !name.is_empty() && !parameters.contains(&name.as_str()) => {
-                return fault(at, format!("the unit has no parameter {name:?}; hint: did you mean {meant}?"));
+                return fault(at, format!("the unit has no parameter {name:?}\nhint: did you mean {meant}?"));
             }
             _ => {}
         }
@@ -82,7 +82,7 @@ pub fn parse(text: &str, parameters: &[&str]) -> Result<Vec<TenantRow>, LineFaul
         if cells.iter().skip(names.len()).any(|cell| !cell.is_empty()) {
             return fault(
                 line,
-                "it has more cells than the header; hint: put a value with a separator in double quotes"
+                "it has more cells than the header\nhint: put a value with a separator in double quotes"
                     .to_owned(),
             );
         }
@@ -95,7 +95,7 @@ pub fn parse(text: &str, parameters: &[&str]) -> Result<Vec<TenantRow>, LineFaul
         if cells.iter().zip(&names).any(|(cell, name)| cell.contains('\n') && values.contains_key(name)) {
             return fault(
                 line,
-                "a value has several lines; hint: look for a double quote that is not closed".to_owned(),
+                "a value has several lines\nhint: look for a double quote that is not closed".to_owned(),
             );
         }
         tenants.push(TenantRow { line: *line, values });

@@ -4,9 +4,9 @@
 
 mod problem;
 mod spec;
-pub(crate) mod survey;
 mod table;
 
+pub(crate) use problem::statement_name;
 pub use problem::{Problem, ProblemSubject};
 pub use spec::{ProblemSeverity, ProblemSpec};
 pub use table::{PROBLEMS, ProblemKind};

@@ -104,7 +104,7 @@ impl Problem {
 }
 
 /// A name as an advised statement has it: in quotes only if it needs them.
-pub(super) fn statement_name(name: &str) -> String {
+pub(crate) fn statement_name(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if is_plain { name.to_owned() } else { quote::name(name) }

@@ -6,11 +6,11 @@ use crate::checks::{MAX_FINDINGS, NodeFindings, evaluate_nodes};
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection};
 use crate::permission::Permission;
-use crate::problems::survey::of_missing_backups;
 use crate::problems::{Problem, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use crate::survey::of_missing_backups;
 use quorate_model::{NodeId, SqlError};
 use std::sync::Arc;
 

@@ -72,7 +72,7 @@ impl AdminStatement for CheckDatabase {
                         detail.into(),
                     ]
                 };
-                if let Some(loss) = crate::problems::survey::of_lost_rows(&map, database) {
+                if let Some(loss) = crate::survey::of_lost_rows(&map, database) {
                     session.send_notice(SqlError::warning(loss.message()).hint(loss.next_step())).await;
                 }
                 let rows = BTreeMap::from_iter(nodes).into_iter().map(row).collect();

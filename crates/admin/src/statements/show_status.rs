@@ -4,11 +4,11 @@ use super::StatementSpec;
 use crate::context::AdminContext;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
-use crate::problems::survey::{ClusterSurvey, of_geo, of_majority, of_missing_backups};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
+use crate::survey::{ClusterSurvey, of_geo, of_missing_backups};
 use quorate_fleet::Layout;
 use quorate_model::{PartitionMap, SettingOwner, SqlError};
 use std::cmp::Reverse;
@@ -84,7 +84,7 @@ pub(super) fn cluster_subject(context: &dyn AdminContext) -> ProblemSubject {
 pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Problem>, Problem> {
     let context = session.context.as_ref();
     if !session.catch_up().await {
-        let kind = of_majority(&context.reachability().await);
+        let kind = context.reachability().await.problem().unwrap_or(ProblemKind::NoLeader);
         return Err(Problem::new(cluster_subject(context), kind));
     }
     let map = context.map();
@@ -166,7 +166,7 @@ async fn cluster_row(
         ]
     };
     if !has_majority {
-        let kind = of_majority(&context.reachability().await);
+        let kind = context.reachability().await.problem().unwrap_or(ProblemKind::NoLeader);
         let problem = Problem::new(subject.clone(), kind);
         // The command line of 0.9 does not read the column next_step.
         session.notice(problem.next_step()).await;

@@ -90,7 +90,9 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
     let listed =
         [(&nodes, max_nodes), (&operations, max_nodes), (&databases, max_databases), (&geo, max_databases)];
     let listed = listed.into_iter().flat_map(|(rows, max)| rows.iter().copied().take(max));
-    lines.extend(next_steps(status.first().into_iter().chain(listed)));
+    // Without a majority, the node has sent the cluster's step as a notice.
+    let cluster = status.first().filter(|cluster| cluster.text("state") != "no majority");
+    lines.extend(next_steps(cluster.into_iter().chain(listed)));
     printable(&lines.join("\n"))
 }
 

@@ -59,7 +59,7 @@ impl Admission {
         }
         checked.map_err(|refusal| {
             tracing::warn!(token = token_id(&token), %refusal, "refused a join");
-            Refused(format!("{refusal}; hint: \"quorate token create\" on any node makes a new one"))
+            Refused(format!("{refusal}\nhint: \"quorate token create\" on any node makes a new one"))
         })?;
         Ok(match step.into_incoming() {
             IncomingJoin::Inspect { reply } => reply.with(self.outline(&map, &key).await?),
@@ -84,7 +84,7 @@ impl Admission {
         let holders = &key_holders(&self.link, &self.map) & &answering;
         if self.link.signers(&holders).await.is_empty() {
             return Err(Refused(
-                "no running node has the authority's key, so no certificate can be signed; hint: if you made the \
+                "no running node has the authority's key, so no certificate can be signed\nhint: if you made the \
                  certificates yourself, put ca.key into tls_dir of a node and wait a minute"
                     .to_owned(),
             ));
@@ -188,5 +188,5 @@ impl Admission {
 }
 
 fn refused(error: SqlError) -> EnrolmentRefusal {
-    Refused(error.hint.map_or(error.message.clone(), |hint| format!("{}; hint: {hint}", error.message)))
+    Refused(error.hint.map_or(error.message.clone(), |hint| format!("{}\nhint: {hint}", error.message)))
 }

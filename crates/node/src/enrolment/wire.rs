@@ -106,7 +106,7 @@ pub struct Welcome {
     pub admin_password: String,
 }
 
-/// The texts may end with `; hint: …`.
+/// The texts are printed as they are, and may have a hint in a second line.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum EnrolmentRefusal {
     /// Nothing has changed.

@@ -1,10 +1,11 @@
 //! `SHOW BACKUPS`: each database's archive, from the map and the primaries' nodes. It asks no store.
 
 use crate::permission::Permission;
-use crate::problems::{Problem, ProblemSubject, survey};
+use crate::problems::{Problem, ProblemSubject};
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::StatementSpec;
+use crate::survey;
 use crate::timestamp::iso8601;
 use quorate_backup::ArchiveStatus;
 use quorate_backup::restore_plan::is_dropped;

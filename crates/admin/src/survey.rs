@@ -1,11 +1,8 @@
 //! Finds the problems of nodes and databases. Pure.
 
-use super::problem::{Problem, ProblemSubject, statement_name};
-use super::spec::ProblemSeverity;
-use super::table::ProblemKind;
 use crate::context::RingRow;
 use crate::inspection::NodePauses;
-use crate::reachability::Reachability;
+use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject, statement_name};
 use crate::timestamp::iso8601;
 use quorate_fleet::{Layout, follows};
 use quorate_geo::{GeoRow, GeoState};
@@ -21,18 +18,6 @@ use quorate_model::{
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
 use std::collections::BTreeMap;
-
-/// Why no majority confirms the map.
-pub fn of_majority(found: &Reachability) -> ProblemKind {
-    let Some(nodes) = found.missing_majority() else { return ProblemKind::NoLeader };
-    match found.best_survivors().first().map(|node| found.names(&[*node].into())) {
-        Some(survivor) if found.is_map_lost() => {
-            ProblemKind::MapLost { nodes: found.names(&found.emptied_voters()), survivor }
-        }
-        Some(survivor) => ProblemKind::NoMajority { nodes, survivor },
-        None => ProblemKind::NeverJoined { nodes },
-    }
-}
 
 pub fn of_missing_backups(map: &PartitionMap) -> Option<ProblemKind> {
     let mut without = map.databases.values().filter(|database| {
