@@ -2,7 +2,7 @@
 
 use super::Door;
 use super::visitor::{LoginFailure, Visitor};
-use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::header::c_string;
 use crate::codec::reply::authentication;
 use crate::config::MAX_SASL_BYTES;
 use crate::pipe::stream::Stream;
@@ -14,11 +14,12 @@ use futures::future::BoxFuture;
 use metrics::counter;
 use quorate_clock::boot_now;
 use quorate_model::{ServerId, SqlError, TlsRule};
+use quorate_pg_wire::{read_body, read_header};
 use quorate_throttle::{LoginAttempt, LoginPace};
 use quorate_transport::places::origin;
 use std::net::IpAddr;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 /// Passwords that were checked at the `port` client or admin, by `result`: ok, failed, or refused for too many failures.
 pub const LOGINS: &str = "quorate_logins_total";
@@ -171,13 +172,9 @@ async fn ask(client: &mut Stream, kind: u32, body: &[u8]) -> Result<(), LoginFai
 
 /// Reads one message `p`, and nothing beyond it.
 async fn password_message(client: &mut Stream) -> Result<Vec<u8>, LoginFailure> {
-    let mut header = [0; HEADER_BYTES];
-    client.read_exact(&mut header).await?;
-    let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-    if header[0] != b'p' || !(4..=MAX_SASL_BYTES).contains(&length) {
-        return Err(SqlError::protocol_violation("expected SASL response").fatal().into());
+    match read_header(client, MAX_SASL_BYTES).await {
+        Ok(header) if header.kind == b'p' => Ok(read_body(client, header.body_bytes).await?),
+        Err(error) if error.kind() != std::io::ErrorKind::InvalidData => Err(error.into()),
+        _ => Err(SqlError::protocol_violation("expected SASL response").fatal().into()),
     }
-    let mut body = vec![0; length - 4];
-    client.read_exact(&mut body).await?;
-    Ok(body)
 }

@@ -1,7 +1,7 @@
 //! One direction of a relay. Bytes are written from the buffer that they were read into.
 
 use super::buffer;
-use super::scan::Malformed;
+use quorate_pg_wire::Malformed;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

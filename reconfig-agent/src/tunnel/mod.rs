@@ -38,7 +38,6 @@ mod learner_delay;
 mod parser;
 mod relay;
 mod revocable;
-mod scan;
 mod standby_status;
 mod startup;
 mod telemetry;

@@ -11,8 +11,9 @@
 //! The same letters inside the copy-out of a base backup mean something else, so nothing is read outside copy-both
 //! mode.
 
-use super::scan::{Head, Malformed, Scanner};
 use quorate_model::Lsn;
+use quorate_pg_wire::scan::{Head, Scanner};
+use quorate_pg_wire::{Malformed, error_field};
 
 /// A status update that only requests a keepalive. An idle walsender is silent for half a minute, during
 /// which neither the stream's health nor the end of WAL would be known. Zero positions mean "unknown" to
@@ -175,8 +176,8 @@ fn parse_copy_data(head: Head<'_>) -> Option<ReplicationEvent> {
 ///
 /// Each field is a letter and a string: severity, untranslated severity, SQLSTATE.
 fn is_wal_gone(error: &[u8], streaming: bool) -> bool {
-    let code: &[u8] = if streaming { b"C58P01" } else { b"C55000" };
-    error.split(|byte| *byte == 0).any(|field| field == code)
+    let gone = if streaming { "58P01" } else { "55000" };
+    error_field(error, b'C').is_some_and(|code| code == gone)
 }
 
 fn lsn_at(body: &[u8], at: usize) -> Option<Lsn> {
@@ -188,14 +189,7 @@ fn lsn_at(body: &[u8], at: usize) -> Option<Lsn> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-        let body = parts.concat();
-        let mut out = vec![kind];
-        out.extend_from_slice(&(body.len() as u32 + 4).to_be_bytes());
-        out.extend_from_slice(&body);
-        out
-    }
+    use quorate_pg_wire::message_of as message;
 
     fn n(value: u64) -> [u8; 8] {
         value.to_be_bytes()

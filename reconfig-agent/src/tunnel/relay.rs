@@ -8,8 +8,8 @@
 use super::apply_delay::ApplyReportDelay;
 use super::half_duplex::{ForwardMode, HalfDuplex, PumpError, PumpStep};
 use super::parser::{KEEPALIVE_REQUEST, ReplicationEvent, ReplicationParser, ReportKind};
-use super::scan::Malformed;
 use super::telemetry::TunnelTraffic;
+use quorate_pg_wire::Malformed;
 use quorate_transport::{LocalStream, PeerStream};
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -7,9 +7,8 @@
 
 use super::handshake::TunnelPurpose;
 use quorate_model::ReplicaId;
-
-/// As PostgreSQL's own MAX_STARTUP_PACKET_LENGTH.
-pub const STARTUP_LIMIT_BYTES: usize = 10_000;
+use quorate_pg_wire::{PROTOCOL_3_0, error_field, error_response, startup_message, startup_parameters};
+use std::io;
 
 /// The name that PostgreSQL's libraries look for in a socket directory.
 pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
@@ -19,7 +18,6 @@ pub const REPLICATION_USER: &str = "quorate";
 /// The role of a rewind: it may read files of the data directory and has no other right.
 pub const REWIND_USER: &str = "quorate_rewind";
 
-const PROTOCOL_3_0: u32 = 3 << 16;
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSSENC_REQUEST: u32 = 80_877_104;
@@ -57,12 +55,6 @@ impl StartupError {
     }
 }
 
-/// The length of what follows the length word.
-pub fn body_length(word: [u8; 4]) -> Result<usize, StartupError> {
-    let length = u32::from_be_bytes(word) as usize;
-    if (8..=STARTUP_LIMIT_BYTES).contains(&length) { Ok(length - 4) } else { Err(StartupError::Length) }
-}
-
 /// Reads a packet without its length word.
 pub fn read(body: &[u8]) -> Result<StartupRequest, StartupError> {
     let (code, parameters) = body.split_first_chunk::<4>().ok_or(StartupError::Layout)?;
@@ -75,16 +67,9 @@ pub fn read(body: &[u8]) -> Result<StartupRequest, StartupError> {
 }
 
 fn read_parameters(parameters: &[u8]) -> Result<StartupRequest, StartupError> {
-    let list = parameters.strip_suffix(b"\0").ok_or(StartupError::Layout)?;
-    let list = if list.is_empty() { list } else { list.strip_suffix(b"\0").ok_or(StartupError::Layout)? };
-    let mut words = list.split(|b| *b == 0);
     let mut physical = None;
     let mut application: &[u8] = b"";
-    while let Some(name) = words.next() {
-        if name.is_empty() {
-            break;
-        }
-        let value = words.next().ok_or(StartupError::Layout)?;
+    for (name, value) in startup_parameters(parameters).ok_or(StartupError::Layout)? {
         match name {
             // "database" would be a logical connection, which runs any SQL.
             b"replication" => physical = Some(matches!(value, b"true" | b"on" | b"yes" | b"1")),
@@ -102,52 +87,24 @@ fn read_parameters(parameters: &[u8]) -> Result<StartupRequest, StartupError> {
 }
 
 /// Builds the packet for the primary. Only the purpose comes from the standby's packet.
-pub fn write(replica: ReplicaId, purpose: TunnelPurpose, maintenance_database: &str) -> Vec<u8> {
+pub fn write(replica: ReplicaId, purpose: TunnelPurpose, maintenance_database: &str) -> io::Result<Vec<u8>> {
     let name = purpose.application_name(replica);
     let parameters = match purpose {
         TunnelPurpose::Stream | TunnelPurpose::Copy => [("user", REPLICATION_USER), ("replication", "true")],
         TunnelPurpose::Rewind => [("user", REWIND_USER), ("database", maintenance_database)],
     };
-    let parameters = parameters.into_iter().chain([("application_name", name.as_str())]);
-    let mut packet = vec![0; 4];
-    packet.extend_from_slice(&PROTOCOL_3_0.to_be_bytes());
-    for (key, value) in parameters {
-        for word in [key, value] {
-            packet.extend_from_slice(word.as_bytes());
-            packet.push(0);
-        }
-    }
-    packet.push(0);
-    let length = packet.len() as u32;
-    packet[..4].copy_from_slice(&length.to_be_bytes());
-    packet
+    startup_message(parameters.into_iter().chain([("application_name", name.as_str())]))
 }
 
 /// A FATAL ErrorResponse: the connection ends after it.
 pub fn fatal(sqlstate: &str, message: &str) -> Vec<u8> {
-    let mut packet = vec![b'E', 0, 0, 0, 0];
-    for (field, value) in [(b'S', "FATAL"), (b'V', "FATAL"), (b'C', sqlstate), (b'M', message)] {
-        packet.push(field);
-        packet.extend_from_slice(value.as_bytes());
-        packet.push(0);
-    }
-    packet.push(0);
-    let length = packet.len() as u32 - 1;
-    packet[1..5].copy_from_slice(&length.to_be_bytes());
-    packet
+    error_response("FATAL", sqlstate, message)
 }
 
 /// SQLSTATE and text of the body of an ErrorResponse, as far as it can be read.
 pub fn explain(body: &[u8]) -> String {
-    let mut sqlstate = String::new();
-    let mut message = String::new();
-    for field in body.split(|b| *b == 0) {
-        match field.split_first() {
-            Some((b'C', text)) => sqlstate = String::from_utf8_lossy(text).into_owned(),
-            Some((b'M', text)) => message = String::from_utf8_lossy(text).into_owned(),
-            _ => {}
-        }
-    }
+    let sqlstate = error_field(body, b'C').unwrap_or_default();
+    let message = error_field(body, b'M').unwrap_or_default();
     format!("{sqlstate} {message}").trim().to_owned()
 }
 
@@ -208,18 +165,14 @@ mod tests {
         for cut in 0..whole.len() {
             assert!(read(&whole[..cut]).is_err(), "cut at {cut}");
         }
-        for length in [0, 7, STARTUP_LIMIT_BYTES as u32 + 1, u32::MAX] {
-            assert_eq!(body_length(length.to_be_bytes()), Err(StartupError::Length));
-        }
-        assert_eq!(body_length(8u32.to_be_bytes()), Ok(4));
     }
 
     #[test]
     fn what_it_writes_it_reads() {
         for purpose in [TunnelPurpose::Stream, TunnelPurpose::Copy, TunnelPurpose::Rewind] {
-            let packet = write(ReplicaId(42), purpose, "postgres");
+            let packet = write(ReplicaId(42), purpose, "postgres").unwrap();
             let (word, body) = packet.split_first_chunk::<4>().unwrap();
-            assert_eq!(body_length(*word), Ok(body.len()));
+            assert_eq!(quorate_pg_wire::startup_body_length(*word), Ok(body.len()));
             // The tunnel recognizes a rewind by its application name, and replaces that name.
             assert_eq!(read(body).is_ok(), purpose != TunnelPurpose::Rewind);
             let text = String::from_utf8_lossy(body).into_owned();

@@ -13,18 +13,19 @@ const LAYERS: &[(&str, &str)] = &[
     ("tasks", ""),
     ("model", ""),
     ("pg-files", "model"),
+    ("pg-wire", ""),
     ("transport", "tasks model recorded"),
     ("audit", "tasks clock model transport recorded"),
     ("ring", "tasks clock model recorded"),
     ("throttle", "model pg-files"),
     ("fleet", "model"),
-    ("units", "model"),
+    ("units", "model sql"),
     ("partition-map", "tasks model transport recorded"),
-    ("reconfig-agent", "tasks clock model pg-files transport fleet sql recorded"),
-    ("archive", "tasks clock model pg-files recorded"),
+    ("reconfig-agent", "tasks clock model pg-files transport fleet sql recorded pg-wire"),
+    ("archive", "tasks clock model pg-files recorded pg-wire"),
     ("backup", "tasks clock model fleet transport partition-map reconfig-agent archive recorded"),
-    ("sql", "recorded"),
-    ("proxy", "tasks clock model transport throttle sql audit recorded"),
+    ("sql", "recorded pg-wire"),
+    ("proxy", "tasks clock model transport throttle sql audit recorded pg-wire"),
     ("tenancy", "tasks clock model fleet transport partition-map proxy audit recorded"),
     ("config", "model transport recorded"),
     (
@@ -38,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "admin",
-        "tasks model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo audit",
+        "tasks model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo audit sql",
     ),
     ("console", "model transport admin"),
     (
@@ -48,7 +49,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "quorate",
-        "tasks node clock model transport partition-map ring reconfig-agent archive proxy config admin units",
+        "tasks node clock model transport partition-map ring reconfig-agent archive proxy config admin units pg-wire",
     ),
     // Runs the daemon's control plane in one process, on a simulated platform.
     ("sim", "clock tasks model transport ring fleet partition-map reconfig-agent proxy control"),

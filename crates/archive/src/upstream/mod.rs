@@ -8,6 +8,7 @@ use crate::timelines::Timelines;
 use bytes::{Bytes, BytesMut};
 use quorate_model::{Lsn, Timeline};
 use quorate_pg_files::wal;
+use quorate_pg_wire::{message, split_message, split_startup};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -82,7 +83,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Standby<S> {
     /// It may be cancelled.
     async fn receive(&mut self, is_first: bool) -> io::Result<(u8, Bytes)> {
         loop {
-            if let Some(message) = wire::split_message(&mut self.buffer, is_first)? {
+            let next = match is_first {
+                true => split_startup(&mut self.buffer)?.map(|body| (0, body)),
+                false => split_message(&mut self.buffer, wire::MESSAGE_LIMIT_BYTES)?,
+            };
+            if let Some(message) = next {
                 return Ok(message);
             }
             if self.socket.read_buf(&mut self.buffer).await? == 0 {
@@ -132,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Standby<S> {
         let (mut is_read, mut is_sent, mut keepalive) =
             (false, false, tokio::time::interval(F::KEEPALIVE_EVERY));
         keepalive.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        self.socket.write_all(&wire::message(b'W', &[&[0; 3]])).await?;
+        self.socket.write_all(&message(b'W', &[0; 3])).await?;
         // The last timeline stays open, like that of a primary with nothing to say.
         let is_ended_by_standby = loop {
             let message = tokio::select! {
@@ -158,7 +163,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Standby<S> {
             };
             self.socket.write_all(&message).await?;
         };
-        self.socket.write_all(&wire::message(b'c', &[])).await?;
+        self.socket.write_all(&message(b'c', &[])).await?;
         while !is_ended_by_standby && self.receive(false).await?.0 != b'c' {}
         let result = match feed.timelines().after(timeline) {
             Some((timeline, fork)) => wire::row(

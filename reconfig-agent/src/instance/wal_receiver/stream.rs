@@ -4,8 +4,9 @@ use super::segment_writer::SegmentWriter;
 use crate::instance::wal;
 use bytes::{Buf, BufMut};
 use quorate_model::{Lsn, Timeline};
+use quorate_pg_wire::{column, message, read_blocking};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Write};
 use std::os::unix::net::UnixStream;
 
 /// A walsender sends at most 16 pages at once. A history file has a line for each promotion.
@@ -75,23 +76,16 @@ struct Walsender {
 
 impl Walsender {
     fn send(&mut self, tag: u8, body: &[u8]) -> io::Result<()> {
-        let length = (body.len() as u32 + 4).to_be_bytes();
-        self.input.get_mut().write_all(&[&[tag], &length[..], body].concat())
+        self.input.get_mut().write_all(&message(tag, body))
     }
 
     /// Returns the next message's tag.
     fn receive(&mut self) -> io::Result<u8> {
-        let mut header = [0; 5];
-        self.input.read_exact(&mut header)?;
-        let length = ((&header[1..]).get_u32() as usize)
-            .checked_sub(4)
-            .filter(|length| *length <= MESSAGE_LIMIT_BYTES);
-        self.body.resize(length.ok_or(io::ErrorKind::InvalidData)?, 0);
-        self.input.read_exact(&mut self.body)?;
-        if header[0] == b'E' {
+        let tag = read_blocking(&mut self.input, MESSAGE_LIMIT_BYTES, &mut self.body)?;
+        if tag == b'E' {
             return Err(io::Error::other(String::from_utf8_lossy(&self.body).replace('\0', " ")));
         }
-        Ok(header[0])
+        Ok(tag)
     }
 
     /// Reads up to the end of a command.
@@ -109,12 +103,7 @@ impl Walsender {
     fn column(&mut self, command: &str, number: usize) -> io::Result<Vec<u8>> {
         self.send(b'Q', format!("{command}\0").as_bytes())?;
         let row = self.last_row()?;
-        let mut rest = row.get(2..).unwrap_or_default();
-        let mut values = std::iter::from_fn(|| {
-            let length = rest.try_get_u32().ok()?;
-            rest.split_off(..length as usize)
-        });
-        values.nth(number).map(<[u8]>::to_vec).ok_or(io::ErrorKind::InvalidData.into())
+        column(&row, number).map(<[u8]>::to_vec).ok_or(io::ErrorKind::InvalidData.into())
     }
 
     /// Returns at the end of the timeline.

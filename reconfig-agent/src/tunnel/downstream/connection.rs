@@ -14,7 +14,7 @@ use quorate_transport::{CallError, LocalStream, PeerStream, StreamKind, decode, 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -92,15 +92,9 @@ pub(super) async fn relay(
 /// Reads up to the startup packet. `None` for a refused connection or a cancel request.
 async fn start(connection: &mut UnixStream) -> io::Result<Option<TunnelPurpose>> {
     for _ in 0..=MAX_ENCRYPTION_REQUESTS {
-        let mut word = [0; 4];
-        connection.read_exact(&mut word).await?;
-        let request = match startup::body_length(word) {
-            Ok(length) => {
-                let mut body = vec![0; length];
-                connection.read_exact(&mut body).await?;
-                startup::read(&body)
-            }
-            Err(error) => Err(error),
+        let request = match quorate_pg_wire::read_startup(connection).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StartupError::Length),
+            body => startup::read(&body?),
         };
         match request {
             Ok(StartupRequest::Encryption) => connection.write_all(b"N").await?,

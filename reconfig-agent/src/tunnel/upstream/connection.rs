@@ -10,6 +10,7 @@ use crate::tunnel::startup::{self, SOCKET_NAME};
 use crate::tunnel::telemetry::{self, TunnelEnd, TunnelTraffic};
 use bytes::Bytes;
 use quorate_model::NodeId;
+use quorate_pg_wire::HEADER_BYTES;
 use quorate_transport::{LocalStream, PeerStream, decode, encode, write_frame};
 use std::io;
 use std::path::Path;
@@ -83,7 +84,7 @@ async fn open(socket_dir: &Path, hello: &TunnelHandshake) -> Result<(LocalStream
     let opening = async {
         let mut instance = quorate_transport::connect_unlinked(&socket_dir.join(SOCKET_NAME)).await?;
         let database = quorate_model::tenants::maintenance_database(socket_dir);
-        instance.write_all(&startup::write(hello.replica, hello.purpose, database)).await?;
+        instance.write_all(&startup::write(hello.replica, hello.purpose, database)?).await?;
         let mut greeting = Vec::with_capacity(GREETING_BYTES);
         if instance.read_buf(&mut greeting).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
@@ -97,7 +98,9 @@ async fn open(socket_dir: &Path, hello: &TunnelHandshake) -> Result<(LocalStream
     };
     // An error comes in one piece and before anything else, or after authentication has succeeded.
     if greeting[0] == b'E' {
-        return Err(TunnelError::not_ready(startup::explain(greeting.get(5..).unwrap_or_default())));
+        return Err(TunnelError::not_ready(startup::explain(
+            greeting.get(HEADER_BYTES..).unwrap_or_default(),
+        )));
     }
     Ok((instance, greeting))
 }

@@ -2,7 +2,7 @@
 
 use super::kerberos::{self, GSS, SSPI};
 use super::settings::{LoginSettings, ServerHost};
-use super::wire::{ACCEPTED, ServerIo, message, read_request, send};
+use super::wire::{ACCEPTED, ServerIo, read_request, send};
 use crate::failure::hinted;
 use anyhow::{bail, ensure};
 use bytes::BytesMut;
@@ -11,6 +11,7 @@ use postgres_protocol::authentication::sasl::{
     ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256,
 };
 use postgres_protocol::message::frontend;
+use quorate_pg_wire::message;
 
 pub const CLEARTEXT: u32 = 3;
 const MD5: u32 = 5;

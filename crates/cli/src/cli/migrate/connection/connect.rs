@@ -3,13 +3,10 @@
 use super::authentication::authenticate;
 use super::settings::{LoginSettings, ServerHost};
 use super::tls;
-use super::wire::{
-    ACCEPTED, MAX_MESSAGE_BYTES, ServerIo, ServerRefusal, ServerStream, message, receive, send,
-};
+use super::wire::{ACCEPTED, MAX_MESSAGE_BYTES, ServerIo, ServerRefusal, ServerStream, receive, send};
 use anyhow::{Context, anyhow, bail, ensure};
-use bytes::BytesMut;
 use futures::future::LocalBoxFuture;
-use postgres_protocol::message::frontend;
+use quorate_pg_wire::{message, startup_message};
 use quorate_reconfig_agent::instance::OsUser;
 use socket2::{SockRef, TcpKeepalive};
 use std::net::SocketAddr;
@@ -164,8 +161,7 @@ impl Attempt<'_> {
         let names = ["user", "options", "application_name", "client_encoding", "replication"];
         let given = names.into_iter().filter_map(|name| Some((name, self.settings.get(name)?)));
         let database = self.settings.get("dbname").map(|name| ("database", name));
-        let mut startup = BytesMut::new();
-        frontend::startup_message(given.chain(database), &mut startup)?;
+        let startup = startup_message(given.chain(database))?;
         send(&mut stream, &startup).await?;
         authenticate(&mut stream, self.settings, self.host, end_point).await?;
         let mut greeting = message(b'R', &ACCEPTED.to_be_bytes());

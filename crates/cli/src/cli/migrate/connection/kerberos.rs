@@ -4,10 +4,11 @@
 
 use super::parameters::LoginParameters;
 use super::settings::LoginSettings;
-use super::wire::{ACCEPTED, ServerIo, message, read_request, read_startup, receive, send};
+use super::wire::{ACCEPTED, ServerIo, read_request, read_startup, receive, send};
 use crate::cli::migrate::unprivileged;
 use crate::failure::hinted;
 use anyhow::ensure;
+use quorate_pg_wire::message;
 use quorate_reconfig_agent::instance::package_directories;
 use std::net::Ipv4Addr;
 use tokio::net::{TcpListener, TcpStream};

@@ -5,10 +5,11 @@ use super::authentication::CLEARTEXT;
 use super::connect::connect;
 use super::parameters::LoginParameters;
 use super::settings::LoginSettings;
-use super::wire::{MAX_MESSAGE_BYTES, message, read_startup, receive, send};
+use super::wire::{MAX_MESSAGE_BYTES, read_startup, receive, send};
 use anyhow::ensure;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorate_pg_wire::{error_response, message};
 use quorate_transport::certificate::fingerprint;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -81,8 +82,8 @@ impl ProgramRelay {
         let mut server = match connect(&settings).await {
             Ok(server) => server,
             Err(error) => {
-                let fields = format!("SFATAL\0C08001\0M{error:#}\0\0");
-                return Ok(send(&mut program, &message(b'E', fields.as_bytes())).await?);
+                let refusal = error_response("FATAL", "08001", &format!("{error:#}"));
+                return Ok(send(&mut program, &refusal).await?);
             }
         };
         send(&mut program, &server.greeting).await?;

@@ -1,13 +1,14 @@
 //! The few messages of PostgreSQL's protocol that come before a session is handed on.
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use quorate_pg_wire::{PROTOCOL_3_0, error_field, read_message, startup_parameters};
 use std::collections::BTreeMap;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use std::io;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// The code of `AuthenticationOk`.
 pub const ACCEPTED: u32 = 0;
-const PROTOCOL_3_0: [u8; 4] = [0, 3, 0, 0];
 
 pub trait ServerIo: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ServerIo for T {}
@@ -21,34 +22,27 @@ pub struct ServerRefusal {
     pub text: String,
 }
 
-pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-    [&[kind][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
-}
-
-pub async fn send(stream: &mut dyn ServerIo, bytes: &[u8]) -> std::io::Result<()> {
+pub async fn send(stream: &mut dyn ServerIo, bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
 }
 
-async fn read_body(stream: &mut dyn ServerIo) -> anyhow::Result<Vec<u8>> {
-    let length = stream.read_u32().await? as usize;
-    ensure!((4..=MAX_MESSAGE_BYTES).contains(&length), "the answer is not PostgreSQL's");
-    let mut body = vec![0; length - 4];
-    stream.read_exact(&mut body).await?;
-    Ok(body)
+fn unreadable(error: io::Error) -> anyhow::Error {
+    match error.get_ref().is_some_and(|cause| cause.is::<quorate_pg_wire::Malformed>()) {
+        true => anyhow::anyhow!("the answer is not PostgreSQL's"),
+        false => anyhow::Error::new(error).context("the connection was closed"),
+    }
 }
 
 /// Returns the message's type and body. An `ErrorResponse` becomes a [`ServerRefusal`].
 pub async fn receive(stream: &mut dyn ServerIo) -> anyhow::Result<(u8, Vec<u8>)> {
-    let kind = stream.read_u8().await.context("the connection was closed")?;
-    let body = read_body(stream).await?;
+    let (kind, body) = read_message(stream, MAX_MESSAGE_BYTES).await.map_err(unreadable)?;
     if kind != b'E' {
         return Ok((kind, body));
     }
-    let fields = String::from_utf8_lossy(&body);
-    let field = |letter: char| fields.split('\0').find_map(|field| field.strip_prefix(letter));
-    let text = Vec::from_iter(['M', 'D', 'H'].into_iter().filter_map(field)).join(". ");
-    Err(ServerRefusal { code: field('C').unwrap_or_default().to_owned(), text }.into())
+    let field = |letter| error_field(&body, letter);
+    let text = Vec::from_iter([b'M', b'D', b'H'].into_iter().filter_map(field)).join(". ");
+    Err(ServerRefusal { code: field(b'C').unwrap_or_default(), text }.into())
 }
 
 /// Returns the code and the data of an authentication request.
@@ -61,8 +55,11 @@ pub async fn read_request(stream: &mut dyn ServerIo) -> anyhow::Result<(u32, Vec
 
 /// Returns the parameters of a client's `StartupMessage`.
 pub async fn read_startup(stream: &mut dyn ServerIo) -> anyhow::Result<BTreeMap<String, String>> {
-    let body = read_body(stream).await?;
-    let pairs = body.strip_prefix(&PROTOCOL_3_0).context("only protocol 3.0 is supported")?;
-    let words = Vec::from_iter(str::from_utf8(pairs)?.split('\0'));
-    Ok(words.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
+    let body = quorate_pg_wire::read_startup(stream).await.map_err(unreadable)?;
+    let pairs = body.strip_prefix(&PROTOCOL_3_0.to_be_bytes()).context("only protocol 3.0 is supported")?;
+    let mut parameters = BTreeMap::new();
+    for (name, value) in startup_parameters(pairs).context("the startup packet is incomplete")? {
+        parameters.insert(str::from_utf8(name)?.to_owned(), str::from_utf8(value)?.to_owned());
+    }
+    Ok(parameters)
 }

@@ -5,12 +5,11 @@
 //! of the body and skips the rest, so it needs constant memory. It copies only heads that are split between
 //! reads.
 
+use crate::frame::{FrameHeader, HEADER_BYTES, Malformed};
+
 /// Enough for a type byte and two WAL positions ('w': start, end; 'r': write, flush), or for an error's two
 /// severity fields and its SQLSTATE.
 pub const PEEK_BYTES: usize = 20;
-
-/// Type byte and length.
-const HEADER_BYTES: usize = 5;
 
 const HEAD_BYTES: usize = HEADER_BYTES + PEEK_BYTES;
 
@@ -25,14 +24,6 @@ pub struct Head<'a> {
     pub body: &'a [u8],
     /// How long the body is.
     pub length: usize,
-}
-
-/// An impossible length: the stream has lost its framing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message of type {kind:#04x} claims a length of {length} bytes")]
-pub struct Malformed {
-    pub kind: u8,
-    pub length: u32,
 }
 
 /// Follows one direction of a connection.
@@ -96,13 +87,10 @@ impl Scanner {
 }
 
 /// The lengths of the head and of the whole message, once the header is complete.
+#[inline]
 fn head_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
-    let [kind, a, b, c, d, ..] = *bytes else { return Ok(None) };
-    let length = u32::from_be_bytes([a, b, c, d]);
-    if !(4..=FRAME_LIMIT_BYTES).contains(&length) {
-        return Err(Malformed { kind, length });
-    }
-    let message = 1 + length as usize;
+    let Some(header) = bytes.first_chunk() else { return Ok(None) };
+    let message = HEADER_BYTES + FrameHeader::parse(*header, FRAME_LIMIT_BYTES as usize)?.body_bytes;
     Ok(Some((message.min(HEAD_BYTES), message)))
 }
 
@@ -110,15 +98,9 @@ fn head_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::message;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-
-    fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-        let mut out = vec![kind];
-        out.extend_from_slice(&(body.len() as u32 + 4).to_be_bytes());
-        out.extend_from_slice(body);
-        out
-    }
 
     fn scan(pieces: &[&[u8]]) -> Result<Vec<(u8, Vec<u8>)>, Malformed> {
         let mut scanner = Scanner::default();
