@@ -1,10 +1,10 @@
 //! Audit records of what tenants create and drop.
 
 use crate::context::Tenancy;
-use postgres_protocol::escape::escape_identifier;
 use quorate_audit::{AuditEvent, AuditKind, AuditTrail};
 use quorate_model::roles::RoleChange;
 use quorate_model::{Database, PartitionMap, Server, SqlError};
+use quorate_proxy::sql::quote::identifier;
 use quorate_proxy::sql::server::DatabaseStatement;
 
 /// A statement that creates, drops or renames a database, and whose start is recorded.
@@ -26,7 +26,7 @@ impl DatabaseAudit {
             DatabaseStatement::Drop { name, force: true, .. } => ("DROP", name, " WITH (FORCE)".to_owned()),
             DatabaseStatement::Drop { name, .. } => ("DROP", name, String::new()),
             DatabaseStatement::Rename { name, to } => {
-                ("ALTER", name, format!(" RENAME TO {}", escape_identifier(to)))
+                ("ALTER", name, format!(" RENAME TO {}", identifier(to)))
             }
             _ => return None,
         };
@@ -34,7 +34,7 @@ impl DatabaseAudit {
         let start = AuditEvent {
             target: format!("{}.{name}", server.name),
             role: role.to_owned(),
-            statement: format!("{verb} DATABASE {}{rest}", escape_identifier(name)),
+            statement: format!("{verb} DATABASE {}{rest}", identifier(name)),
             ..AuditEvent::new(AuditKind::TenantDatabase, "started")
         };
         trail.record(start.clone());
@@ -53,14 +53,14 @@ impl DatabaseAudit {
 pub fn record_roles(tenancy: &Tenancy, before: &PartitionMap, database: &Database, changes: &[RoleChange]) {
     let Some(trail) = tenancy.parts.sessions.audit_trail() else { return };
     for change in changes {
-        let name = escape_identifier(&change.name);
+        let name = identifier(&change.name);
         let statement = match change {
             RoleChange { fields: None, .. } => format!("DROP ROLE {name}"),
             RoleChange { id: None, inherited: None, .. } => format!("CREATE ROLE {name}"),
             RoleChange { is_renamed: true, id, inherited, .. } => {
                 let known = id.and_then(|id| before.tenants.roles.get(&database.server)?.roles.get(&id));
                 let former = known.map(|role| role.name.as_str()).or(inherited.as_deref());
-                format!("ALTER ROLE {} RENAME TO {name}", escape_identifier(former.unwrap_or("?")))
+                format!("ALTER ROLE {} RENAME TO {name}", identifier(former.unwrap_or("?")))
             }
             _ => continue,
         };
@@ -77,7 +77,7 @@ pub fn record_server_database(tenancy: &Tenancy, database: &Database) {
     let Some(trail) = tenancy.parts.sessions.audit_trail() else { return };
     trail.record(AuditEvent {
         target: tenancy.map().full_name(database),
-        statement: format!("CREATE DATABASE {}", escape_identifier(&database.name)),
+        statement: format!("CREATE DATABASE {}", identifier(&database.name)),
         ..AuditEvent::new(AuditKind::TenantDatabase, "done")
     });
 }

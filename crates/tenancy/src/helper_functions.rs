@@ -7,12 +7,12 @@ use crate::context::Equipment;
 use crate::errors::from_driver;
 use crate::import_password::{HANDOVER_FILE, PASSWORD_FILE};
 use crate::roles::{ROLE_LENDER, foreign_role};
-use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::SqlError;
 use quorate_model::imports::{SUBSCRIBER, SUBSCRIPTION};
 use quorate_model::slots::{PLUGINS, SLOTS_FILE};
 use quorate_model::tenants::rights::{OFFERED_ROLES, OFFERED_SETTINGS};
 use quorate_model::tenants::{FIRST_LISTED_OID, MOVED_PIDS_FILE};
+use quorate_proxy::sql::quote::{identifier, literal};
 use quorate_proxy::sql::server::{EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION};
 use tokio_postgres::Client;
 
@@ -97,7 +97,7 @@ pub async fn install(client: &Client, admin: &str, equipment: &Equipment) -> Res
     if extensions.iter().any(|name| name == "pg_stat_statements")
         && !state.try_get::<_, bool>(1).map_err(from_driver)?
     {
-        let database = escape_identifier(state.try_get(2).map_err(from_driver)?);
+        let database = identifier(state.try_get(2).map_err(from_driver)?);
         client
             .batch_execute(&format!("ALTER DATABASE {database} SET compute_query_id = on"))
             .await
@@ -139,8 +139,8 @@ fn fill_in(script: &str, admin: &str, equipment: &Equipment) -> String {
         ("{grants_edition}", label(GRANTS_EDITION, equipment)),
         ("{lender}", ROLE_LENDER.to_owned()),
         ("{foreign}", foreign_role(admin)),
-        ("{admin_text}", escape_literal(admin)),
-        ("{admin}", escape_identifier(admin)),
+        ("{admin_text}", literal(admin)),
+        ("{admin}", identifier(admin)),
     ];
     values.iter().fold(script.to_owned(), |sql, (name, value)| sql.replace(name, value))
 }

@@ -3,8 +3,8 @@
 //! The password is stored in the daemon's own database, so that it survives a failover. The worker reads it from a file.
 
 use crate::errors::from_driver;
-use postgres_protocol::escape::escape_literal;
 use quorate_model::SqlError;
+use quorate_proxy::sql::quote::literal;
 use tokio_postgres::Client;
 
 /// `quorate_subscribe` writes the password here, as it stood in the URL. Backups and rebuilds skip the directory.
@@ -35,7 +35,7 @@ pub async fn worker_url(client: &Client, url: &str, may_hide: bool) -> Result<St
         ));
     };
     client.execute(STORE, &[&encoded]).await.map_err(from_driver)?;
-    let password = escape_literal(&percent_encoding::percent_decode_str(encoded).decode_utf8_lossy());
+    let password = literal(&percent_encoding::percent_decode_str(encoded).decode_utf8_lossy());
     // libpq ignores a file with the mode that COPY would give it.
     let write = format!(
         "COPY (SELECT '*', '*', '*', '*', {password}) \

@@ -10,10 +10,10 @@ use crate::sync::connect;
 use futures::StreamExt;
 use futures::stream::{FuturesUnordered, select_all, unfold};
 use parking_lot::Mutex;
-use postgres_protocol::escape::escape_literal;
 use quorate_model::imports::{IMPORT_STATE, STALLED, SUBSCRIPTION};
 use quorate_model::{Command, DatabaseId, Feature, SqlError};
 use quorate_proxy::GateConnection;
+use quorate_proxy::sql::quote::literal;
 use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, progress, report_success, waiting};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -163,7 +163,7 @@ async fn serve(tenancy: &Tenancy, id: DatabaseId, state: &Mutex<WorkerState>) ->
         })));
     }
     let hosts = vec![own.to_string(); ports.len()].join(",");
-    let relayed = escape_literal(&format!(
+    let relayed = literal(&format!(
         "{url}{OWN_PART}&passfile={PASSWORD_FILE}&hostaddr={hosts}&port={}",
         ports.join(",")
     ));

@@ -177,7 +177,7 @@ fn obstacle_to_login(HeldRole { name, fields, .. }: &HeldRole) -> Option<SqlErro
 }
 
 fn orphaned_role(role: &str) -> SqlError {
-    let name = postgres_protocol::escape::escape_identifier(role);
+    let name = quorate_proxy::sql::quote::identifier(role);
     SqlError::warning(format!(
         "role \"{role}\" was dropped, and stays in this database without a login because objects depend on it"
     ))

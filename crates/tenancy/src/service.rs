@@ -6,10 +6,10 @@ use crate::forwarding::parse_order;
 use crate::requests::{PATIENCE, TenancyCall, TenancyRequest};
 use crate::roles;
 use crate::sync::{SyncReason, connect, sync};
-use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SqlError};
 use quorate_proxy::helpers_of;
+use quorate_proxy::sql::quote::identifier;
 use quorate_proxy::sql::server::{DatabaseStatement, RewriteContext, is_role_grant, rewrite};
 use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
             (connect(tenancy, id, Some(name), Some(user)).await?.1, statement)
         }
         None => {
-            let (name, role) = (escape_identifier(name), escape_identifier(&statement));
+            let (name, role) = (identifier(name), identifier(&statement));
             (connect(tenancy, id, None, None).await?.1, format!("ALTER DATABASE {name} OWNER TO {role}"))
         }
     };

@@ -6,7 +6,6 @@ use crate::creation::Creation;
 use crate::forwarding::check_not_importing;
 use crate::listing::{self, Description};
 use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
-use postgres_protocol::escape::escape_identifier;
 use quorate_clock::unix_ms;
 use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::needs::NEEDS;
@@ -18,6 +17,7 @@ use quorate_model::{
     PartitionMap, Server, SqlError, TenantCommand,
 };
 use quorate_proxy::SessionFilter;
+use quorate_proxy::sql::quote::identifier;
 use quorate_proxy::sql::server::DatabaseStatement;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -181,7 +181,7 @@ impl StatementRun<'_> {
             Err(error) if error.code == SqlError::UNKNOWN_DATABASE => Ok(()),
             // It changes nothing, and fails for others than the owner.
             found => {
-                let statement = format!("ALTER DATABASE {}", escape_identifier(name));
+                let statement = format!("ALTER DATABASE {}", identifier(name));
                 self.ask(found?.id, TenancyRequest::Run { user, statement }).await
             }
         }
@@ -314,7 +314,7 @@ impl StatementRun<'_> {
         let without =
             |error: SqlError| error.detail(format!("Database \"{name}\" was created without that option."));
         if !creation.later.is_empty() {
-            let statement = format!("ALTER DATABASE {}{}", escape_identifier(name), creation.later);
+            let statement = format!("ALTER DATABASE {}{}", identifier(name), creation.later);
             self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement })
                 .await
                 .map_err(without)?;
@@ -333,7 +333,7 @@ impl StatementRun<'_> {
         self.ask(database, TenancyRequest::SetOwner { role: role.clone() }).await?;
         // In PostgreSQL only a member gives a role a database, and so can still alter it and restore into it. It is
         // impossible if the role is the admin login or its member.
-        let statement = format!("GRANT {} TO {}", escape_identifier(&role), escape_identifier(&self.user));
+        let statement = format!("GRANT {} TO {}", identifier(&role), identifier(&self.user));
         let request = TenancyRequest::Run { user: self.user.clone(), statement: statement.clone() };
         let impossible = SqlState::INVALID_GRANT_OPERATION;
         if let Some(error) =

@@ -170,7 +170,7 @@ async fn rename(session: &GateConnection, map: &PartitionMap, id: DatabaseId) ->
         AND NOT EXISTS (SELECT FROM pg_database WHERE datname = $1) \
         RETURNING (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE datid = d.oid)";
     let Some(database) = map.databases.get(&id) else { return Ok(()) };
-    let name = postgres_protocol::escape::escape_literal(&database.name);
+    let name = quorate_proxy::sql::quote::literal(&database.name);
     session.client.batch_execute(&unlist(&format!("datname = {name}"))).await.map_err(from_driver)?;
     session.client.execute(RENAME, &[&database.name]).await.map(drop).map_err(from_driver)
 }

@@ -1,12 +1,12 @@
 //! The steps from what the cluster has to what a unit wants. What the unit does not name is left alone.
 
 use crate::instance::{DatabaseGoal, SettingGoal, UnitInstance};
-use crate::script::identifier;
 use crate::scripts::digest;
 use crate::state::{InstanceState, StateProperties, value};
 use crate::{ScriptFile, UnitError};
 use quorate_model::roles::MEMBER_OF;
 use quorate_model::settings::{GEO, UNIT, UNIT_PENDING, UNIT_SCRIPTS, UNIT_VERSION};
+use quorate_sql::quote::{identifier, standard_literal as text};
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,10 +50,6 @@ impl fmt::Display for UnitStep {
             UnitStep::Drop(step) => step.fmt(f),
         }
     }
-}
-
-fn text(value: &str) -> String {
-    format!("'{}'", value.replace('\'', "''"))
 }
 
 fn list<'a>(goals: impl IntoIterator<Item = &'a SettingGoal>) -> Option<String> {

@@ -1,7 +1,11 @@
 //! Splits a file of SQL into statements, and puts parameters in as psql does: `:'name'` is a string, `:"name"` an identifier.
 
 use super::text::LineFault;
+use quorate_sql::tokens::{SqlToken, SqlTokenKind, is_word_byte, tokenize};
 use std::collections::BTreeMap;
+
+// Release 0.9 had these functions here.
+pub use quorate_sql::quote::{identifier, literal};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
@@ -55,62 +59,19 @@ impl ScriptStatement {
     }
 }
 
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// It means the same with any `standard_conforming_strings`.
-pub fn literal(value: &str) -> String {
-    format!("E'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
-}
-
 const MAX_WORDS: usize = 16;
-
-fn is_word(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
-}
 
 fn line_length(rest: &str) -> usize {
     rest.find('\n').map_or(rest.len(), |end| end + 1)
-}
-
-/// `rest` begins with the quote. A doubled one reads as two quoted texts, which have the same end.
-fn quoted_length(rest: &str, has_escapes: bool) -> Option<usize> {
-    let (bytes, mut at) = (rest.as_bytes(), 1);
-    loop {
-        match *bytes.get(at)? {
-            b'\\' if has_escapes => at += 2,
-            quote if quote == bytes[0] && bytes.get(at + 1) == Some(&quote) => at += 2,
-            quote if quote == bytes[0] => return Some(at + 1),
-            _ => at += 1,
-        }
-    }
-}
-
-fn comment_length(rest: &str) -> Option<usize> {
-    let (mut depth, mut at) = (0, 0);
-    loop {
-        (depth, at) = match rest.as_bytes().get(at..at + 2)? {
-            b"/*" => (depth + 1, at + 2),
-            b"*/" if depth == 1 => return Some(at + 2),
-            b"*/" => (depth - 1, at + 2),
-            _ => (depth, at + 1),
-        };
-    }
-}
-
-fn dollar_tag(rest: &str) -> Option<&str> {
-    let length = 1 + rest.bytes().skip(1).take_while(|byte| is_word(*byte)).count();
-    let is_tag = rest.as_bytes().get(length) == Some(&b'$') && !rest.as_bytes()[1].is_ascii_digit();
-    is_tag.then(|| &rest[..=length])
 }
 
 /// `rest` begins with the colon. Anything else between the quotes is a slice of an array.
 fn parameter(rest: &str) -> Option<(&str, char)> {
     let quote = rest[1..].chars().next().filter(|quote| ['\'', '"'].contains(quote))?;
     let (name, _) = rest[2..].split_once(quote)?;
-    (name.starts_with(|first: char| first.is_ascii_alphabetic()) && name.bytes().all(is_word))
-        .then_some((name, quote))
+    (name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.bytes().all(|byte| is_word_byte(byte) && byte != b'$'))
+    .then_some((name, quote))
 }
 
 struct Splitter<'a> {
@@ -155,7 +116,8 @@ impl<'a> Splitter<'a> {
             self.blocks = self.blocks.saturating_sub(1);
         }
         self.last_word = word;
-        let (is_outside, (statement, _)) = (self.parentheses == 0, self.statement());
+        let is_outside = self.parentheses == 0;
+        let (statement, _) = self.statement();
         if is_outside && statement.words.len() < MAX_WORDS {
             statement.words.push(word.to_lowercase());
         }
@@ -163,9 +125,10 @@ impl<'a> Splitter<'a> {
 
     /// Ends the statement before the present byte, and goes past `length` more.
     fn end(&mut self, length: usize) -> Result<(), LineFault> {
-        let (end, open) = (self.at, self.open.take());
-        (self.at, self.last_word) = (self.at + length, "");
-        let Some((mut statement, from)) = open else { return Ok(()) };
+        let end = self.at;
+        self.at += length;
+        self.last_word = "";
+        let Some((mut statement, from)) = self.open.take() else { return Ok(()) };
         statement.pieces.push(Piece::Sql(self.text[from..end].to_owned()));
         if statement.begins(&["copy"]) && statement.has(["from", "stdin"]) {
             let first = self.at + line_length(&self.text[self.at..]);
@@ -181,70 +144,57 @@ impl<'a> Splitter<'a> {
         Ok(())
     }
 
-    fn step(&mut self, rest: &'a str) -> Result<(), LineFault> {
-        let unclosed = |what: &str| self.fault(&format!("{what} that begins here does not end"));
-        let (length, is_sql) = match rest.as_bytes() {
-            [b'-', b'-', ..] => (line_length(rest), false),
-            [b'/', b'*', ..] => (comment_length(rest).ok_or_else(|| unclosed("a comment"))?, false),
-            [byte, ..] if byte.is_ascii_whitespace() => (1, false),
+    /// Consumes the token, and after it any text that is not SQL.
+    fn step(&mut self, token: &SqlToken<'_>) -> Result<(), LineFault> {
+        self.at = token.at;
+        let rest = &self.text[token.at..];
+        let raw = &rest[..token.raw.len()];
+        if !token.is_closed {
+            let what = match token.kind {
+                SqlTokenKind::Comment => "a comment",
+                _ if token.dollar_tag().is_some() => "a text in dollar quotes",
+                _ => "a quoted text",
+            };
+            return Err(self.fault(&format!("{what} that begins here does not end")));
+        }
+        let mut length = raw.len();
+        match (token.kind, raw) {
+            (SqlTokenKind::Comment, _) => {
+                let line = self.current_line();
+                self.comments.push(ScriptComment { line, text: raw.trim_end() });
+            }
+            (SqlTokenKind::Word | SqlTokenKind::Number, _) => self.word(raw),
             // pg_dump writes these two, which only guard psql.
-            [b'\\', ..]
+            (_, "\\")
                 if self.open.is_none()
                     && (rest.starts_with("\\restrict") || rest.starts_with("\\unrestrict")) =>
             {
-                (line_length(rest), false)
+                length = line_length(rest)
             }
-            [b'\\', ..] => {
-                return Err(self.fault("only psql knows commands with a backslash\nhint: write SQL"));
-            }
-            [b';', ..] if self.parentheses == 0 && self.blocks == 0 => return self.end(1),
-            [b'\'' | b'"', ..] => {
-                (quoted_length(rest, false).ok_or_else(|| unclosed("a quoted text"))?, true)
-            }
-            [b'e' | b'E', b'\'', ..] => {
-                (1 + quoted_length(&rest[1..], true).ok_or_else(|| unclosed("a quoted text"))?, true)
-            }
-            [b'$', ..] => match dollar_tag(rest) {
-                Some(tag) => (
-                    2 * tag.len()
-                        + rest[tag.len()..].find(tag).ok_or_else(|| unclosed("a text in dollar quotes"))?,
-                    true,
-                ),
-                None => (1, true),
-            },
-            [b':', b':', ..] => (2, true),
-            [b':', ..] => match parameter(rest) {
-                Some((name, quote)) => {
-                    let (text, at) = (self.text, self.at);
-                    let (statement, from) = self.statement();
-                    statement.pieces.extend([
-                        Piece::Sql(text[*from..at].to_owned()),
-                        Piece::Parameter(name.to_owned(), quote),
-                    ]);
-                    *from = at + name.len() + 3;
-                    (name.len() + 3, true)
-                }
-                None => (1, true),
-            },
-            [byte, ..] if is_word(*byte) => {
-                let length = rest.bytes().take_while(|byte| is_word(*byte) || *byte == b'$').count();
-                self.word(&rest[..length]);
-                (length, true)
-            }
+            (_, "\\") => return Err(self.fault("only psql knows commands with a backslash\nhint: write SQL")),
+            (_, ";") if self.parentheses == 0 && self.blocks == 0 => return self.end(1),
+            (_, ":") => length = self.colon(rest),
             _ => {
-                self.parentheses = (self.parentheses + usize::from(rest.starts_with('(')))
-                    .saturating_sub(usize::from(rest.starts_with(')')));
-                (1, true)
+                self.parentheses += usize::from(raw == "(");
+                self.parentheses = self.parentheses.saturating_sub(usize::from(raw == ")"));
+                self.statement();
             }
-        };
-        if is_sql {
-            self.statement();
-        } else if rest.starts_with(['-', '/']) {
-            let line = self.current_line();
-            self.comments.push(ScriptComment { line, text: rest[..length].trim_end() });
         }
         self.at += length;
         Ok(())
+    }
+
+    /// Reads a parameter, a cast's two colons or a single one, and returns the length.
+    fn colon(&mut self, rest: &str) -> usize {
+        let before = &self.text[..self.at];
+        let (statement, from) = self.statement();
+        let Some((name, quote)) = parameter(rest) else { return 1 + usize::from(rest.starts_with("::")) };
+        let length = name.len() + ":''".len();
+        statement
+            .pieces
+            .extend([Piece::Sql(before[*from..].to_owned()), Piece::Parameter(name.to_owned(), quote)]);
+        *from = before.len() + length;
+        length
     }
 }
 
@@ -267,9 +217,12 @@ pub(crate) fn split_with_comments(
         blocks: 0,
         last_word: "",
     };
-    while splitter.at < text.len() {
-        splitter.step(&text[splitter.at..])?;
+    let mut tokens = tokenize(text.as_bytes()).with_comments();
+    while let Some(token) = tokens.next() {
+        splitter.step(&token)?;
+        tokens.resume_at(splitter.at);
     }
+    splitter.at = text.len();
     // All that follows would be one statement, and might hide a COMMIT.
     if let Some((statement, _)) =
         splitter.open.as_ref().filter(|_| splitter.parentheses + splitter.blocks > 0)

@@ -177,6 +177,18 @@ fn a_script_is_split_where_postgres_would() {
 }
 
 #[test]
+fn comments_and_strings_end_where_postgres_ends_them() {
+    for (text, count) in [
+        ("SELECT 1 -- note\r; COMMIT", 2),
+        ("SELECT 1;\x0b", 1),
+        ("SELECT E'a'\n'\\''; COMMIT --'", 2),
+        ("SELECT E'a'\n'\\'; COMMIT --'", 1),
+    ] {
+        assert_eq!(split(text).unwrap().len(), count, "{text:?}");
+    }
+}
+
+#[test]
 fn a_script_cannot_leave_its_transaction() {
     let parse = |text| {
         ScriptFile::parse("a", text, &[]).map(|file| file.statements.len()).map_err(|fault| fault.line)

@@ -5,6 +5,7 @@ use super::{Gate, OpenGate};
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
 use quorate_model::{SqlError, Term};
+use quorate_sql::tokens::tokenize;
 use quorate_throttle::{ThrottleError, Verdict, cgroup, process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -160,10 +161,7 @@ impl Gate {
                         has_written,
                         locks: row.try_get::<_, i64>(5)?.unsigned_abs(),
                         frees_space,
-                        is_vacuum: query
-                            .trim_ascii_start()
-                            .get(..6)
-                            .is_some_and(|word| word.eq_ignore_ascii_case(b"vacuum")),
+                        is_vacuum: tokenize(query).next().is_some_and(|first| first.is("vacuum")),
                         is_restricted: session.as_ref().is_some_and(|(session, _)| session.is_restricted()),
                         lacks_session: session.is_none(),
                         session,

@@ -4,6 +4,7 @@ use super::queries::GateQueryError;
 use super::{Gate, OpenGate};
 use crate::scram::ScramVerifier;
 use quorate_model::access::Verifier;
+use quorate_sql::quote::{identifier, literal};
 
 /// PostgreSQL's own have 133. A tenant can store any text.
 const MAX_VERIFIER_BYTES: usize = 512;
@@ -30,11 +31,10 @@ impl Gate {
         Verifier(verifier): &Verifier,
     ) -> Result<(), GateQueryError> {
         let open = self.passing().map_err(|why| GateQueryError::new(why.0))?;
-        // A usable verifier has no quote and no backslash.
         if !is_usable(verifier) {
             return Err(GateQueryError::new("it is no SCRAM verifier".to_owned()));
         }
-        let change = format!("ALTER ROLE \"{}\" PASSWORD '{verifier}'", role.replace('"', "\"\""));
+        let change = format!("ALTER ROLE {} PASSWORD {}", identifier(role), literal(verifier));
         self.queries.commit(&open.socket, &change).await
     }
 }

@@ -6,6 +6,7 @@
 use quorate_model::SqlError;
 use quorate_model::map::MAX_NAME;
 use quorate_model::slots::{PLUGINS, is_reserved};
+use quorate_sql::tokens::tokenize;
 
 /// None of them begins a statement that must run outside a transaction, such as `CREATE DATABASE`.
 const SQL_WORDS: [&str; 15] = [
@@ -44,9 +45,14 @@ fn slot_name(word: Option<&str>) -> Result<String, SqlError> {
     Ok(name)
 }
 
+/// Returns an empty name unless the word is exactly one. Replication commands have no Unicode escapes.
 fn identifier(word: &str) -> String {
-    let quoted = word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    quoted.map_or_else(|| word.to_ascii_lowercase(), str::to_owned)
+    let token =
+        tokenize(word.as_bytes()).next().filter(|token| token.raw.len() == word.len() && token.is_closed);
+    token
+        .filter(|token| token.is_name() && !word.contains('&'))
+        .and_then(|token| token.text())
+        .unwrap_or_default()
 }
 
 fn asks_two_phase(text: &str) -> bool {

@@ -3,9 +3,10 @@
 use super::prepared::{Prepared, StatementTexts};
 use super::session_state::SessionState;
 use super::settings::{ReadingStyle, SessionSettings, SettingsDiff};
-use super::state_query::{literal, put_statement};
+use super::state_query::put_statement;
 use super::statement_cache::PrepareSerial;
 use crate::codec::reply::{message, put_c_string};
+use quorate_sql::quote::{push_identifier, push_literal};
 
 /// The name of the statements of [`prelude`].
 const PRELUDE: &[u8] = b"\x01quorate_prelude";
@@ -46,9 +47,8 @@ pub fn steps(state: &SessionState, statements: &StatementTexts, style: &ReadingS
 pub fn held_by_name(state: &SessionState, style: &ReadingStyle, all: &mut Vec<RestoreStep>) {
     let held = state.known();
     for channel in &held.channels {
-        let mut sql = b"LISTEN \"".to_vec();
-        sql.extend(channel.iter().flat_map(|b| if *b == b'"' { vec![b'"', b'"'] } else { vec![*b] }));
-        sql.push(b'"');
+        let mut sql = b"LISTEN ".to_vec();
+        push_identifier(&mut sql, channel);
         all.push(RestoreStep::query(format!("LISTEN \"{}\"", String::from_utf8_lossy(channel)), &sql));
     }
     for name in held.prepares.keys() {
@@ -96,9 +96,9 @@ fn set_config_for<'a>(
             sql.extend_from_slice(b", ");
         }
         sql.extend_from_slice(b"pg_catalog.set_config(");
-        literal(&mut sql, name);
+        push_literal(&mut sql, name);
         sql.extend_from_slice(b", ");
-        literal(&mut sql, value);
+        push_literal(&mut sql, value);
         sql.extend_from_slice(b", ");
         sql.extend_from_slice(is_local);
         sql.push(b')');

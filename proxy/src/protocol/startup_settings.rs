@@ -4,10 +4,11 @@
 //! any request that may reset. It cannot do so between the statements of one query string.
 
 use super::settings::{SessionSettings, is_custom};
-use super::state_query::{literal, put_statement};
+use super::state_query::put_statement;
 use crate::codec::header::c_string;
 use crate::codec::reply::message;
 use crate::sql::guard::may_begin_statement;
+use quorate_sql::quote::push_literal;
 
 const NAME: &[u8] = b"\x01quorate_start";
 
@@ -68,9 +69,9 @@ pub fn restoring(start: &SessionSettings) -> Vec<u8> {
         let mut is_first = true;
         for (name, value) in start.iter().filter(|(name, _)| is_custom(name) == own) {
             sql.extend_from_slice(if std::mem::take(&mut is_first) { b"(" } else { b", (" });
-            literal(&mut sql, name);
+            push_literal(&mut sql, name);
             sql.extend_from_slice(b", ");
-            literal(&mut sql, value);
+            push_literal(&mut sql, value);
             sql.push(b')');
         }
         if !is_first {

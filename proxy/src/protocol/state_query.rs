@@ -310,17 +310,8 @@ fn literals(all: &[Box<[u8]>]) -> Vec<u8> {
     out
 }
 
-/// A string literal, whatever `standard_conforming_strings` says.
-pub fn literal(out: &mut Vec<u8>, text: &[u8]) {
-    out.extend_from_slice(b"E'");
-    for byte in text {
-        if matches!(byte, b'\'' | b'\\') {
-            out.push(*byte);
-        }
-        out.push(*byte);
-    }
-    out.push(b'\'');
-}
+// Release 0.9 had this function here.
+pub use quorate_sql::quote::push_literal as literal;
 
 #[cfg(test)]
 mod tests {

@@ -7,9 +7,9 @@ use super::session::within;
 use super::settings::SUPERUSER;
 use super::wal::Segments;
 use futures::future::BoxFuture;
-use postgres_protocol::escape::escape_literal;
 use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
+use quorate_sql::quote::literal;
 use quorate_tasks::spawn_once;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Instance {
 
     /// On a primary. Returns once a quorum has the point, which ends at the result.
     pub async fn create_restore_point(&self, name: &str) -> Result<Lsn, InstanceError> {
-        let sql = format!("SELECT pg_create_restore_point({})", escape_literal(name));
+        let sql = format!("SELECT pg_create_restore_point({})", literal(name));
         let lsn = self.inner.sessions.row("creating a restore point", &sql, DEADLINE).await?.lsn(0)?;
         self.barrier(DEADLINE).await.map(|_| lsn)
     }

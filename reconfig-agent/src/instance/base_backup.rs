@@ -3,10 +3,11 @@
 use super::error::InstanceError;
 use super::files::{FileSystem, blocking};
 use super::lifecycle::StartRole;
-use super::settings::{SUPERUSER, conninfo_value};
+use super::settings::SUPERUSER;
 use super::{DiskSpace, Inner, Instance, process, spawn, tool};
 use quorate_model::CopyProgress;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_sql::quote::conninfo_value;
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};

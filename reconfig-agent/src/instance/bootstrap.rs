@@ -13,11 +13,11 @@ use super::session::{SqlPurpose, SqlSession, within};
 use super::settings::SUPERUSER;
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
-use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::Epoch;
 use quorate_model::configuration::{CLOSE_SETTINGS_VIEW, SENTINEL_SYNC_NAMES};
 use quorate_model::imports::SUBSCRIPTION;
 use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database, unlist};
+use quorate_sql::quote::{identifier, literal};
 use rustix::process::Signal;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -262,7 +262,7 @@ impl Inner {
 
     async fn create_tenant(&self, session: &SqlSession, wanted: &Bootstrap) -> Result<(), InstanceError> {
         session.set_secret("quorate.verifier", &wanted.verifier).await?;
-        let login = escape_literal(&wanted.login);
+        let login = literal(&wanted.login);
         let attributes = self.pg.version().tenant_role_attributes();
         let role = format!(
             "DO $do$ BEGIN
@@ -272,11 +272,10 @@ impl Inner {
         );
         session.rows("making the tenant's login", &role).await?;
 
-        let name = escape_identifier(&wanted.database_name);
-        let owner = escape_identifier(&wanted.login);
+        let name = identifier(&wanted.database_name);
+        let owner = identifier(&wanted.login);
         let create = async |options: &[(&str, String)]| {
-            let options =
-                options.iter().map(|(option, value)| format!(" {option} {}", escape_literal(value)));
+            let options = options.iter().map(|(option, value)| format!(" {option} {}", literal(value)));
             let sql = format!(
                 "CREATE DATABASE {name} OWNER {owner} TEMPLATE template0{}",
                 String::from_iter(options)
@@ -326,13 +325,11 @@ async fn take_over_copy(
     // They had not committed when the copy was made, and their coordinator knows only the template.
     let inside = SqlSession::open_in(&former, sockets, SqlPurpose::Local).await?;
     for prepared in inside.rows(WHAT, "SELECT gid FROM pg_prepared_xacts").await? {
-        inside
-            .rows(WHAT, &format!("ROLLBACK PREPARED {}", escape_literal(&prepared.get::<String>(0)?)))
-            .await?;
+        inside.rows(WHAT, &format!("ROLLBACK PREPARED {}", literal(&prepared.get::<String>(0)?))).await?;
     }
     drop(inside);
-    let former = escape_identifier(&former);
-    let (name, owner) = (escape_identifier(&wanted.database_name), escape_identifier(&wanted.login));
+    let former = identifier(&former);
+    let (name, owner) = (identifier(&wanted.database_name), identifier(&wanted.login));
     session.set_secret("quorate.verifier", &wanted.verifier).await?;
     let sql = format!(
         "ALTER DATABASE {former} RENAME TO {name};
@@ -343,7 +340,7 @@ async fn take_over_copy(
          DELETE FROM pg_shdepend WHERE (classid, objid, deptype) = ('pg_database'::regclass, {oid}, 'a');
          DELETE FROM pg_db_role_setting WHERE setdatabase = {oid};
          DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
-        escape_literal(&wanted.login)
+        literal(&wanted.login)
     );
     session.rows(WHAT, &sql).await?;
     // A scan of the files or of the log must not find the template's epoch.

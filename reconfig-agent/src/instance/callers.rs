@@ -10,6 +10,7 @@ use super::settings::SUPERUSER;
 use super::user::OsUser;
 use super::version::Version;
 use crate::tunnel::REWIND_USER;
+use quorate_sql::quote::identifier;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -26,19 +27,18 @@ pub fn hba() -> String {
 }
 
 pub fn ident(version: Version, owner: &OsUser, roles: &BTreeSet<String>) -> String {
-    let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
     let roles: Vec<String> = match version.maps_all_roles() {
         true => vec!["all".to_owned()],
         false => {
             let names = roles.iter().map(String::as_str).chain([SUPERUSER]);
-            names.filter(|name| !name.contains(char::is_control)).map(quoted).collect()
+            names.filter(|name| !name.contains(char::is_control)).map(identifier).collect()
         }
     };
     let mut text = String::new();
-    for caller in OsUser::daemon_and_root().iter().map(|name| quoted(name)) {
+    for caller in OsUser::daemon_and_root().iter().map(|name| identifier(name)) {
         text.extend(roles.iter().map(|role| format!("daemon {caller} {role}\n")));
     }
-    for caller in OsUser::daemon_and_root().iter().map(String::as_str).chain([owner.name()]).map(quoted) {
+    for caller in OsUser::daemon_and_root().iter().map(String::as_str).chain([owner.name()]).map(identifier) {
         text.extend([SUPERUSER, REWIND_USER].map(|role| format!("files {caller} {role}\n")));
     }
     text

@@ -8,9 +8,9 @@ use super::files::blocking;
 use super::session::{SqlPurpose, SqlSession, within};
 use super::{Instance, anchor_files};
 use crate::decide::slots::{ANCHOR, LiveSlot, SlotRow, SlotRows, SlotSurvey};
-use postgres_protocol::escape::escape_literal;
 use quorate_model::Lsn;
 use quorate_model::slots::is_reserved;
+use quorate_sql::quote::literal;
 use std::time::Duration;
 
 const WHAT: &str = "keeping the logical slots";
@@ -103,7 +103,7 @@ impl SlotSession {
 
     /// `count` is that of the caller's writes. Returns the transaction's id, and a position after its commit.
     pub async fn write_rows(&self, rows: &SlotRows, count: u32) -> Result<(u64, Lsn), InstanceError> {
-        let state = escape_literal(&serde_json::to_string(rows).map_err(unreadable)?);
+        let state = literal(&serde_json::to_string(rows).map_err(unreadable)?);
         let empty = if count.is_multiple_of(KEPT_STATES) { "TRUNCATE quorate.slots;" } else { "" };
         let write = async {
             let insert = format!(
@@ -121,19 +121,19 @@ impl SlotSession {
 
     /// Ends the process that uses it.
     pub async fn drop_slot(&self, name: &str) -> Result<(), InstanceError> {
-        let slot = format!("FROM pg_replication_slots WHERE slot_name = {}", escape_literal(name));
+        let slot = format!("FROM pg_replication_slots WHERE slot_name = {}", literal(name));
         self.run(&format!(
             "SELECT pg_terminate_backend(active_pid, 5000) {slot}; SELECT pg_drop_replication_slot(slot_name) {slot}"
         )).await
     }
 
     pub async fn make_placeholder(&self, name: &str) -> Result<(), InstanceError> {
-        self.run(&format!("SELECT pg_create_physical_replication_slot({})", escape_literal(name))).await
+        self.run(&format!("SELECT pg_create_physical_replication_slot({})", literal(name))).await
     }
 
     /// The copy belongs to this session's database.
     pub async fn copy_slot(&self, from: &str, to: &str, plugin: &str) -> Result<(), InstanceError> {
-        let [from, to, plugin] = [from, to, plugin].map(escape_literal);
+        let [from, to, plugin] = [from, to, plugin].map(literal);
         self.run(&format!("SELECT pg_copy_logical_replication_slot({from}, {to}, false, {plugin})")).await
     }
 
@@ -161,7 +161,7 @@ impl SlotSession {
         let advance = format!(
             "SELECT confirmed_flush_lsn, pg_replication_slot_advance(slot_name, '{to}') FROM pg_replication_slots \
              WHERE slot_name = {} AND confirmed_flush_lsn {comparison} '{to}'",
-            escape_literal(name)
+            literal(name)
         );
         self.0.rows(WHAT, &advance).await?.first().map(|row| row.lsn(0)).transpose()
     }

@@ -8,10 +8,10 @@ use super::files::{self, Durability, blocking};
 use super::paths::SOCKET_NAME;
 use super::server_log::ServerLog;
 use super::session::{SqlSession, within};
-use super::settings::{SUPERUSER, conninfo_value};
+use super::settings::SUPERUSER;
 use super::{Inner, no_links, process, spawn};
-use postgres_protocol::escape::escape_literal;
 use quorate_model::ClusterSetting;
+use quorate_sql::quote::{conninfo_value, literal};
 use rustix::process::{Pid, Signal};
 use std::path::Path;
 use std::sync::Arc;
@@ -188,8 +188,8 @@ pub(super) async fn take_over(
         "UPDATE pg_database SET datname = {} WHERE oid = (SELECT min(oid) FROM pg_database
              WHERE datname NOT IN (current_database(), 'template0', 'template1'));
          DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
-        escape_literal(name),
-        escape_literal(login)
+        literal(name),
+        literal(login)
     );
     if !is_same_server {
         // Its roles would be dropped, as ones that the server has no more. Now they are the database's own.

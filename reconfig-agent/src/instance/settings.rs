@@ -11,6 +11,7 @@ use super::version::Version;
 use quorate_model::configuration::{SENTINEL_SYNC_NAMES, sync_names_setting};
 use quorate_model::parameters::Parameters;
 use quorate_model::{Capacity, ClusterSetting, ReplicaId};
+use quorate_sql::quote::{config_value, conninfo_value};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -71,7 +72,7 @@ impl InstanceSettings<'_> {
         let mut out = String::from("# Written by quorate; changes are lost.\n");
         let mut set = |name: &str, value: &str| {
             // Writing to a String cannot fail.
-            let _ = writeln!(out, "{name} = {}", quoted(value));
+            let _ = writeln!(out, "{name} = {}", config_value(value));
         };
         set("listen_addresses", "");
         set("port", "5432");
@@ -179,16 +180,6 @@ impl InstanceSettings<'_> {
 
 fn main_file() -> String {
     format!("# Written by quorate before every start; changes are lost.\ninclude '{DAEMON_FILE}'\n")
-}
-
-/// A string of postgresql.conf: quotes are doubled, and backslashes, which it unescapes.
-fn quoted(value: &str) -> String {
-    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
-}
-
-/// A value of a libpq connection string.
-pub fn conninfo_value(value: &str) -> String {
-    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 #[cfg(test)]

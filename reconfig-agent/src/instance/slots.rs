@@ -7,8 +7,8 @@
 use super::error::InstanceError;
 use super::session::within;
 use super::{Inner, Instance};
-use postgres_protocol::escape::escape_literal;
 use quorate_model::{Lsn, ReplicaId};
+use quorate_sql::quote::literal;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -89,14 +89,14 @@ impl Inner {
             let is_spare = ours && (!names.contains(name) || holds_nothing);
             all_gone &= !(is_spare && in_use);
             if is_spare && !in_use {
-                let name = escape_literal(name);
+                let name = literal(name);
                 statements.push(format!("SELECT pg_drop_replication_slot({name})"));
             } else {
                 present.insert(name.to_owned());
             }
         }
         for name in names.difference(&present) {
-            let name = escape_literal(name);
+            let name = literal(name);
             statements.push(format!("SELECT pg_create_physical_replication_slot({name}, true)"));
         }
         for statement in statements {

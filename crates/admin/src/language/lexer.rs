@@ -1,7 +1,8 @@
-//! Splits a query into names, numbers, strings and symbols, skipping SQL comments. Positions count characters
-//! from 1, as in PostgreSQL.
+//! Turns the tokens of a query into names, numbers, strings and symbols. Positions count characters from 1, as in
+//! PostgreSQL.
 
 use quorate_model::SqlError;
+use quorate_sql::tokens::{SqlDialect, SqlToken, SqlTokenKind, SqlTokens};
 
 /// Longest query text the admin port reads, in bytes.
 pub const MAX_QUERY_BYTES: usize = 64 * 1024;
@@ -66,132 +67,59 @@ pub fn lex(query: &str) -> Result<Vec<Lexeme>, SqlError> {
     if query.len() > MAX_QUERY_BYTES {
         return Err(SqlError::too_large(format!("a statement is at most {MAX_QUERY_BYTES} bytes long")));
     }
-    let chars: Vec<char> = query.chars().collect();
-    let mut lexer = Lexer { chars: &chars, next: 0 };
     let mut lexemes = Vec::new();
-    while lexer.skip_blanks()? {
-        lexemes.push(lexer.lexeme()?);
+    let mut at = 1;
+    let mut counted = 0;
+    for token in SqlTokens::new(query.as_bytes(), SqlDialect::Admin).with_comments() {
+        at += query[counted..token.at].chars().count();
+        counted = token.at;
+        let raw = if token.is_string() { "" } else { &query[token.at..token.end()] };
+        if let Some(token) = convert(&token, raw).map_err(|error| error.at(at))? {
+            lexemes.push(Lexeme { token, at, raw: raw.to_owned(), is_bound: false });
+        }
     }
     Ok(lexemes)
 }
 
-struct Lexer<'a> {
-    chars: &'a [char],
-    next: usize,
+/// Returns `None` for a comment.
+fn convert(token: &SqlToken<'_>, raw: &str) -> Result<Option<AdminToken>, SqlError> {
+    if !token.is_closed {
+        return Err(SqlError::syntax(match token.kind {
+            SqlTokenKind::Comment => "unterminated comment",
+            SqlTokenKind::QuotedName => "unterminated quoted name",
+            _ => "unterminated quoted text",
+        }));
+    }
+    let too_large = |_| SqlError::syntax(format!("number \"{raw}\" is too large"));
+    Ok(match token.kind {
+        SqlTokenKind::Comment => None,
+        SqlTokenKind::Word => Some(AdminToken::Word(raw.to_lowercase())),
+        SqlTokenKind::QuotedName => token.text().map(AdminToken::Quoted),
+        SqlTokenKind::String => token.text().map(AdminToken::Text),
+        SqlTokenKind::Number => Some(AdminToken::Number(raw.parse().map_err(too_large)?)),
+        SqlTokenKind::Symbol | SqlTokenKind::Parameter => raw.chars().next().map(AdminToken::Symbol),
+    })
 }
 
-impl Lexer<'_> {
-    fn peek(&self, ahead: usize) -> Option<char> {
-        self.chars.get(self.next + ahead).copied()
-    }
-
-    /// Skips white space and comments; false at the end.
-    fn skip_blanks(&mut self) -> Result<bool, SqlError> {
-        loop {
-            match (self.peek(0), self.peek(1)) {
-                (None, _) => return Ok(false),
-                (Some(c), _) if c.is_whitespace() => self.next += 1,
-                (Some('-'), Some('-')) => {
-                    while self.peek(0).is_some_and(|c| c != '\n') {
-                        self.next += 1;
-                    }
-                }
-                (Some('/'), Some('*')) => self.skip_block_comment()?,
-                _ => return Ok(true),
-            }
+/// Runs `parse` on the query. In release 0.9 a carriage return did not end a comment, so a query that parses only in
+/// that way is still accepted.
+pub fn with_either_line_end<T>(
+    query: &str,
+    parse: impl Fn(&str) -> Result<T, SqlError>,
+) -> Result<T, SqlError> {
+    parse(query).or_else(|error| {
+        if query.len() > MAX_QUERY_BYTES || !query.contains('\r') {
+            return Err(error);
         }
-    }
-
-    /// Block comments nest, as in PostgreSQL.
-    fn skip_block_comment(&mut self) -> Result<(), SqlError> {
-        let start = self.next + 1;
-        let mut depth = 0usize;
-        loop {
-            match (self.peek(0), self.peek(1)) {
-                (Some('/'), Some('*')) => {
-                    depth += 1;
-                    self.next += 2;
-                }
-                (Some('*'), Some('/')) => {
-                    depth -= 1;
-                    self.next += 2;
-                    if depth == 0 {
-                        return Ok(());
-                    }
-                }
-                (Some(_), _) => self.next += 1,
-                (None, _) => return Err(SqlError::syntax("unterminated comment").at(start)),
-            }
+        let mut joined = query.to_owned();
+        let mut tokens = SqlTokens::new(query.as_bytes(), SqlDialect::Admin).with_comments();
+        while let Some(comment) = tokens.find(|token| token.raw.starts_with(b"--")) {
+            let end = query[comment.at..].find('\n').map_or(query.len(), |length| comment.at + length);
+            joined.replace_range(comment.at..end, &query[comment.at..end].replace('\r', " "));
+            tokens.resume_at(end);
         }
-    }
-
-    fn lexeme(&mut self) -> Result<Lexeme, SqlError> {
-        let start = self.next;
-        let token = match self.chars[start] {
-            '\'' => AdminToken::Text(self.quoted('\'', "unterminated quoted text")?),
-            '"' => AdminToken::Quoted(self.quoted('"', "unterminated quoted name")?),
-            c if c.is_ascii_digit() => self.number()?,
-            c if c.is_alphabetic() || c == '_' => self.word(),
-            c => {
-                self.next += 1;
-                AdminToken::Symbol(c)
-            }
-        };
-        let raw = match token {
-            AdminToken::Text(_) => String::new(),
-            _ => self.chars[start..self.next].iter().collect(),
-        };
-        Ok(Lexeme { token, at: start + 1, raw, is_bound: false })
-    }
-
-    fn quoted(&mut self, quote: char, unterminated: &str) -> Result<String, SqlError> {
-        let start = self.next + 1;
-        let mut text = String::new();
-        self.next += 1;
-        loop {
-            match (self.peek(0), self.peek(1)) {
-                (Some(c), Some(d)) if c == quote && d == quote => {
-                    text.push(quote);
-                    self.next += 2;
-                }
-                (Some(c), _) if c == quote => {
-                    self.next += 1;
-                    return Ok(text);
-                }
-                (Some(c), _) => {
-                    text.push(c);
-                    self.next += 1;
-                }
-                (None, _) => return Err(SqlError::syntax(unterminated).at(start)),
-            }
-        }
-    }
-
-    fn number(&mut self) -> Result<AdminToken, SqlError> {
-        let start = self.next;
-        while self.peek(0).is_some_and(|c| c.is_ascii_digit()) {
-            self.next += 1;
-        }
-        let digits: String = self.chars[start..self.next].iter().collect();
-        digits
-            .parse()
-            .map(AdminToken::Number)
-            .map_err(|_| SqlError::syntax(format!("number \"{digits}\" is too large")).at(start + 1))
-    }
-
-    /// Names of servers and databases may hold `-`, which means nothing else here; two of them begin a comment.
-    fn word(&mut self) -> AdminToken {
-        let start = self.next;
-        while let Some(c) = self.peek(0) {
-            let joins = c == '-' && self.peek(1).is_some_and(|d| d.is_alphanumeric() || d == '_');
-            if !(c.is_alphanumeric() || c == '_' || c == '$' || joins) {
-                break;
-            }
-            self.next += 1;
-        }
-        let word: String = self.chars[start..self.next].iter().collect();
-        AdminToken::Word(word.to_lowercase())
-    }
+        parse(&joined).map_err(|_| error)
+    })
 }
 
 #[cfg(test)]
@@ -227,6 +155,26 @@ mod tests {
             let error = lex(query).unwrap_err();
             assert_eq!(error.code, "42601", "{query}");
             assert_eq!(error.position.map(|p| p.to_string()).as_deref(), Some(at), "{query}");
+        }
+    }
+
+    #[test]
+    fn a_carriage_return_ends_a_comment_unless_the_query_then_fails() {
+        let count = |query| with_either_line_end(query, lex).unwrap().len();
+        assert_eq!(count("a -- note\rb"), 2);
+        assert_eq!(count("a -- note\rit's long\nb"), 2);
+    }
+
+    #[test]
+    fn the_forms_that_postgresql_reads_otherwise_keep_their_meaning() {
+        for (query, same) in [
+            ("Ä\u{a0}b\u{3000}c\x0bd", "ä b c d"),
+            ("n-1 2nd-e'a\\'", "n-1 2 nd-e 'a\\'"),
+            ("x'a'\n'b'", "x 'a' 'b'"),
+            ("$$ $1a u&\"b\" c…", "$ $ $ 1 a u & \"b\" c …"),
+        ] {
+            assert_eq!(tokens(query), tokens(same));
+            assert_eq!(tokens(query).len(), same.split(' ').count(), "{query}");
         }
     }
 }

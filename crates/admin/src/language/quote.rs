@@ -1,12 +1,6 @@
 //! Makes any text a single token of a statement.
 
-pub fn name(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-pub fn text(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
+pub use quorate_sql::quote::{identifier as name, standard_literal as text};
 
 #[cfg(test)]
 mod tests {

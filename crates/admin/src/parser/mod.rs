@@ -56,15 +56,17 @@ pub fn parse(query: &str) -> Result<Vec<ParsedStatement>, SqlError> {
 
 /// Like [`parse`], by another table of statements.
 pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatement>, SqlError> {
-    parse_lexemes(table, &lexer::lex(query)?)
+    lexer::with_either_line_end(query, |query| parse_lexemes(table, &lexer::lex(query)?))
 }
 
 /// Parses exactly one statement, in which `$1`, `$2`, … stand for these values.
 pub fn parse_bound(statement: &str, values: &[AdminToken]) -> Result<ParsedStatement, SqlError> {
-    let parsed = parse_lexemes(STATEMENTS, &lexer::bind(lexer::lex(statement)?, values)?)?;
-    let [one]: [ParsedStatement; 1] =
-        parsed.try_into().map_err(|_| SqlError::syntax("a request holds exactly one statement"))?;
-    Ok(one)
+    lexer::with_either_line_end(statement, |statement| {
+        let parsed = parse_lexemes(STATEMENTS, &lexer::bind(lexer::lex(statement)?, values)?)?;
+        let [one]: [ParsedStatement; 1] =
+            parsed.try_into().map_err(|_| SqlError::syntax("a request holds exactly one statement"))?;
+        Ok(one)
+    })
 }
 
 fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<ParsedStatement>, SqlError> {

@@ -1,6 +1,6 @@
 //! What a statement can change of a database, and the statements that make such a change. Pure.
 
-use quorate_proxy::sql::server::{identifier, literal, setting_value};
+use quorate_proxy::sql::quote::{identifier, literal, setting_value};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

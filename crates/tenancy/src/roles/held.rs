@@ -1,11 +1,11 @@
 //! The roles that an instance has.
 
 use crate::errors::{from_driver, from_json};
-use postgres_protocol::escape::escape_literal;
 use quorate_model::SqlError;
 use quorate_model::imports::SUBSCRIBER;
 use quorate_model::roles::{MEMBER_OF, RoleFields};
 use quorate_model::tenants::rights::OFFERED_ROLES;
+use quorate_proxy::sql::quote::literal;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub struct HeldRoles {
 /// An SQL condition: the role `r` is PostgreSQL's, the daemon's, or one to which an operator has given more than a
 /// tenant may have. No tenant changes it, and it stays in its database.
 pub fn foreign_role(admin: &str) -> String {
-    let admin = escape_literal(admin);
+    let admin = literal(admin);
     format!(
         "(r.rolname <> {admin} AND (r.rolname ~ '^pg_' OR r.rolname IN ('quorate_rewind', '{ROLE_LENDER}', '{SUBSCRIBER}') \
          OR EXISTS (SELECT FROM pg_roles strong WHERE strong.rolname <> {admin} \

@@ -1,8 +1,8 @@
 //! The statements that give an instance the roles that are wanted. Pure.
 
 use super::held::{HeldRole, HeldRoles, SETTING};
-use postgres_protocol::escape::{escape_identifier, escape_literal};
 use quorate_model::roles::{MEMBER_OF, RoleFields};
+use quorate_proxy::sql::quote::{identifier, literal};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl HeldRoles {
         }
         let (mut steps, nothing) = (Vec::new(), HeldRole::default());
         for role in wanted {
-            let (held, name) = (held_of(role), escape_identifier(&role.name));
+            let (held, name) = (held_of(role), identifier(&role.name));
             let mut add = |kind, group: Option<&str>, sql: String, instead: Option<String>| {
                 steps.push(RoleStep {
                     kind,
@@ -65,7 +65,7 @@ impl HeldRoles {
                     instead,
                 });
             };
-            let former = held.map(|held| escape_identifier(&held.name));
+            let former = held.map(|held| identifier(&held.name));
             // For a role that must stay under a name that it no longer has at the server.
             let may_log_in = held.is_some_and(|held| held.fields.get("login") == "true");
             let lock_out =
@@ -77,7 +77,7 @@ impl HeldRoles {
                     continue;
                 }
                 (Some(fields), None) => {
-                    let admin = escape_identifier(&self.admin);
+                    let admin = identifier(&self.admin);
                     let manage =
                         format!("; GRANT {name} TO {admin} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE");
                     add(
@@ -125,10 +125,10 @@ impl HeldRoles {
                 if self.is_alike(has, value) {
                     continue;
                 }
-                let (of, group) = (Some(group), escape_identifier(group));
+                let (of, group) = (Some(group), identifier(group));
                 for (_, grantor) in held.grants.iter().filter(|(role, _)| role == *group_now) {
                     let by = if self.has_grantors {
-                        format!(" GRANTED BY {}", escape_identifier(grantor))
+                        format!(" GRANTED BY {}", identifier(grantor))
                     } else {
                         String::new()
                     };
@@ -137,7 +137,7 @@ impl HeldRoles {
                 if !value.is_empty() {
                     let grant = format!("GRANT {group} TO {name} {}", self.options(value));
                     // Only the grantor can revoke it.
-                    let by_admin = format!("{grant} GRANTED BY {}", escape_identifier(&self.admin));
+                    let by_admin = format!("{grant} GRANTED BY {}", identifier(&self.admin));
                     add(StepKind::Grant, of, by_admin, Some(grant));
                 }
             }
@@ -163,8 +163,8 @@ impl HeldRoles {
 
     /// `None` for a field that this instance cannot have.
     fn alteration(&self, role: &str, field: &str, value: &str) -> Option<String> {
-        let (name, role) = (escape_identifier(role), escape_literal(role));
-        let text = if value.is_empty() { "NULL".to_owned() } else { escape_literal(value) };
+        let (name, role) = (identifier(role), literal(role));
+        let text = if value.is_empty() { "NULL".to_owned() } else { literal(value) };
         let no = if value == "true" { "" } else { "NO" };
         Some(match field {
             "login" | "inherit" | "createdb" | "bypassrls" | "replication" => {
@@ -178,7 +178,7 @@ impl HeldRoles {
             "until" => format!("UPDATE pg_authid SET rolvaliduntil = {text} WHERE rolname = {role}"),
             // The catalog's text is not what a statement takes: a list would be quoted as one value.
             _ => {
-                let setting = escape_literal(field.strip_prefix(SETTING)?);
+                let setting = literal(field.strip_prefix(SETTING)?);
                 format!(
                     "WITH me AS (SELECT oid FROM pg_authid WHERE rolname = {role}), former AS ( \
                         DELETE FROM pg_db_role_setting WHERE (setdatabase, setrole) = (0, (TABLE me)) RETURNING setconfig) \

@@ -53,7 +53,7 @@ fn an_older_role_stays_its_databases_until_the_admin_login_changes_it() {
     );
     assert_eq!(
         sync(&mut theirs, &there, &mut server, &[]),
-        [r#"ALTER ROLE "max" RENAME TO "moritz""#, r#"ALTER ROLE "moritz" PASSWORD 'd'"#]
+        [r#"ALTER ROLE "max" RENAME TO "moritz""#, r#"ALTER ROLE "moritz" PASSWORD E'd'"#]
     );
     // A database that has missed all of it.
     assert!(sync(&mut ours, &held(&[]), &mut server, &["moritz"]).is_empty());
@@ -68,7 +68,7 @@ fn changes_of_different_fields_in_two_databases_both_hold() {
     sync(&mut theirs, &before, &mut server, &[]);
     sync(&mut ours, &held(&[(2, "max", "password=b login=true")]), &mut server, &[]);
     let steps = sync(&mut theirs, &held(&[(2, "max", "password=a login=false")]), &mut server, &[]);
-    assert_eq!(steps, [r#"ALTER ROLE "max" PASSWORD 'b'"#]);
+    assert_eq!(steps, [r#"ALTER ROLE "max" PASSWORD E'b'"#]);
     assert_eq!(server.named("max").map(|(_, fields)| fields.get("login")), Some("false"));
 }
 
@@ -146,6 +146,6 @@ fn a_dropped_role_that_had_to_stay_comes_back_when_it_is_altered() {
     assert!(restored.orphans().is_empty());
     assert!(
         sync(&mut live, &held(&[]), &mut server, &[])
-            .contains(&r#"ALTER ROLE "web" PASSWORD 'b'"#.to_owned())
+            .contains(&r#"ALTER ROLE "web" PASSWORD E'b'"#.to_owned())
     );
 }

@@ -2,6 +2,7 @@
 
 use super::{MessageToRewrite, RewriteBuffer, StatementNames, UNUSED_NAME};
 use crate::sql::named::{self, Verb};
+use quorate_sql::quote::push_identifier;
 use std::sync::Arc;
 
 impl StatementNames {
@@ -54,9 +55,7 @@ impl StatementNames {
                 None => continue,
             };
             renamed.extend_from_slice(&text[copied..at.at.start]);
-            renamed.push(b'"');
-            renamed.extend_from_slice(name);
-            renamed.push(b'"');
+            push_identifier(&mut renamed, name);
             copied = at.at.end;
         }
         if copied == 0 {

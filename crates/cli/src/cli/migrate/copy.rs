@@ -13,7 +13,7 @@ use super::{scripts, survey};
 use crate::cli::output::say;
 use crate::failure::hinted;
 use quorate_model::map::MAX_NAME;
-use quorate_proxy::sql::server::identifier;
+use quorate_proxy::sql::quote::identifier;
 
 pub const UNFINISHED: &str = "importing-";
 const DUMP: &str = "dump";

@@ -10,7 +10,7 @@ use super::session::DriverSession;
 use crate::failure::hinted;
 use anyhow::ensure;
 use clap::Args;
-use quorate_proxy::sql::server::literal;
+use quorate_proxy::sql::quote::literal;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Where and as whom the command logs in.
 
 use super::connection::{LoginParameters, LoginSettings};
+use quorate_proxy::sql::quote::option_value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -16,15 +17,6 @@ pub struct ServerLogin {
     reader: Option<String>,
     /// For each database, the role that `ALTER ROLE … SET role` has chosen for the login.
     pub default_roles: BTreeMap<String, String>,
-}
-
-fn escape_option(value: &str) -> String {
-    let mut escaped = String::new();
-    for letter in value.chars() {
-        escaped.extend((!letter.is_alphanumeric()).then_some('\\'));
-        escaped.push(letter);
-    }
-    escaped
 }
 
 impl ServerLogin {
@@ -93,7 +85,7 @@ impl ServerLogin {
         let default = settings.get("dbname").and_then(|name| self.default_roles.get(name));
         let role = match &self.reader {
             Some(reader) => format!("-c lo_compat_privileges=on -c role={reader}"),
-            None => format!("-c role={}", escape_option(default.map_or("none", String::as_str))),
+            None => format!("-c role={}", option_value(default.map_or("none", String::as_str))),
         };
         // The last value of a setting counts, so the user's options can choose a role.
         let options = format!("{role} {} {FIXED_OPTIONS}", settings.get("options").unwrap_or_default());

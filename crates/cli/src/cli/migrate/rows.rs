@@ -7,7 +7,7 @@ use super::login::ServerLogin;
 use super::session::DriverSession;
 use anyhow::Context;
 use futures::TryStreamExt;
-use quorate_proxy::sql::server::literal;
+use quorate_proxy::sql::quote::literal;
 use serde::Deserialize;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;

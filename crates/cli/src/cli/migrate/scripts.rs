@@ -4,7 +4,7 @@ use super::plan::{ImportPlan, MAINTENANCE, PlannedDatabase};
 use super::session::SqlScript;
 use super::survey::{SourceDefault, SourceMembership, SourceRole};
 use quorate_model::tenants::DEFAULT_CTYPE;
-use quorate_proxy::sql::server::{identifier, literal, setting_value};
+use quorate_proxy::sql::quote::{identifier, literal, setting_value};
 use std::collections::BTreeSet;
 
 /// One transaction for the roles that do not exist yet. `hash` makes a password's verifier.
@@ -40,10 +40,7 @@ fn create_role(role: &SourceRole, hash: impl Fn(&str) -> String) -> String {
     let mut script = format!("CREATE ROLE {name} CONNECTION LIMIT {}", role.limit);
     script.extend(words.into_iter().filter_map(|(has, word)| has.then_some(word)));
     let verifier = |word: &String| if word.starts_with("SCRAM-SHA-256$") { word.clone() } else { hash(word) };
-    // A verifier has only characters that need no escape.
-    script.extend(
-        role.password.iter().map(|word| format!(" PASSWORD '{}'", verifier(word).replace(['\'', '\\'], ""))),
-    );
+    script.extend(role.password.iter().map(|word| format!(" PASSWORD {}", literal(&verifier(word)))));
     script.extend(role.valid_until.iter().map(|time| format!(" VALID UNTIL {}", literal(time))));
     script
 }

@@ -15,6 +15,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use passwords::PasswordBook;
 use quorate_admin::language::setting::{shown, stored};
+use quorate_proxy::sql::tokens::tokenize;
 use quorate_units::{DeploymentUnit, UnitError, UnitInstance, UnitStep, tenant_list};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -146,7 +147,8 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<()> {
     let drop = plans.iter().flat_map(|(_, steps)| steps).find(|step| matches!(step, UnitStep::Drop(_)));
     if let Some(drop) = drop.filter(|_| !args.allow_drop) {
         let drop = drop.to_string();
-        let drop = drop.split(';').next().unwrap_or_default();
+        let semicolon = tokenize(drop.as_bytes()).find(|token| token.is(";"));
+        let drop = &drop[..semicolon.map_or(drop.len(), |token| token.at)];
         bail!(hinted(
             format!("nothing was changed, because the plan has {drop}"),
             "read \"quorate plan\", and add --allow-drop"

@@ -8,7 +8,7 @@ use super::replies::{cell, rows};
 use crate::failure::hinted;
 use anyhow::anyhow;
 use futures::SinkExt;
-use quorate_units::script::{identifier, literal};
+use quorate_proxy::sql::quote::{identifier, literal, standard_literal};
 use quorate_units::{DatabaseGoal, ScriptFile, UnitInstance};
 use std::collections::BTreeMap;
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -63,7 +63,7 @@ fn lacking<'f>(
     applied: &BTreeMap<String, (String, bool)>,
 ) -> anyhow::Result<&'f [ScriptFile]> {
     for (name, (checksum, has_ended)) in applied.iter().filter(|(name, _)| *name != DATA) {
-        let row = format!("WHERE name = '{}'", name.replace('\'', "''"));
+        let row = format!("WHERE name = {}", standard_literal(name));
         match files.iter().find(|file| file.name == *name) {
             _ if !has_ended => {
                 return Err(hinted(

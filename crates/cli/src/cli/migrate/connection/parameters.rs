@@ -121,14 +121,14 @@ mod tests {
         #[test]
         fn all_forms_give_the_same_parameters(password in "[ -~ä]{1,12}") {
             let encoded = utf8_percent_encode(&password, NON_ALPHANUMERIC);
-            let quoted = password.replace('\\', r"\\").replace('\'', r"\'");
+            let quoted = quorate_proxy::sql::quote::conninfo_value(&password);
             let expected = format!(
                 "postgresql:///?dbname=shop&host=a%2C%3A%3A1&password={encoded}&port=1%2C&sslmode=require&user=me"
             );
             for text in [
                 format!("postgres://me@a:1,[::1]/shop?password={encoded}&ssl=true"),
                 format!("postgresql://me:{encoded}@a:1,[::1]/other?sslmode=require&dbname=shop"),
-                format!("host=a,::1 port = 1, user=me password='{quoted}' dbname=shop sslmode=require"),
+                format!("host=a,::1 port = 1, user=me password={quoted} dbname=shop sslmode=require"),
                 expected.clone(),
             ] {
                 prop_assert_eq!(&LoginParameters::parse(&text).unwrap().url(), &expected);

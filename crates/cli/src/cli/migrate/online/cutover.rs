@@ -9,7 +9,7 @@ use crate::cli::output::say;
 use crate::failure::{add_hint, hinted};
 use anyhow::{Context, bail, ensure};
 use quorate_model::slots::is_of_import;
-use quorate_proxy::sql::server::identifier;
+use quorate_proxy::sql::quote::identifier;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -5,7 +5,7 @@ use crate::cli::migrate::compare::LARGE_OBJECT_PIECES;
 use crate::cli::migrate::findings::some_of;
 use crate::cli::migrate::rows::SequenceState;
 use anyhow::ensure;
-use quorate_proxy::sql::server::literal;
+use quorate_proxy::sql::quote::literal;
 use std::collections::BTreeMap;
 
 /// A restore has created them in the order of their dependencies. PostgreSQL refreshes each as its owner.

@@ -10,7 +10,7 @@ use crate::cli::output::say;
 use crate::failure::hinted;
 use anyhow::{Context, ensure};
 use quorate_model::slots::IMPORT_PREFIX;
-use quorate_proxy::sql::server::{identifier, literal};
+use quorate_proxy::sql::quote::{identifier, literal};
 use std::collections::BTreeMap;
 
 /// The sessions of a command that was killed end in a moment.

@@ -17,7 +17,7 @@ use anyhow::Context;
 use futures::StreamExt;
 use quorate_admin::language::quote;
 use quorate_model::imports::SUBSCRIPTION;
-use quorate_proxy::sql::server::{identifier, literal};
+use quorate_proxy::sql::quote::{identifier, literal};
 use quorate_transport::certificate::fingerprint;
 use std::time::Instant;
 

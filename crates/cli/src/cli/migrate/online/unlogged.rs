@@ -9,7 +9,7 @@ use crate::cli::migrate::session::SqlScript;
 use crate::cli::output::{printable, say};
 use crate::failure::hinted;
 use anyhow::bail;
-use quorate_proxy::sql::server::literal;
+use quorate_proxy::sql::quote::literal;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
