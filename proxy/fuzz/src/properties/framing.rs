@@ -1,9 +1,12 @@
 //! However a stream is fragmented, the same messages are found and their bytes pass unchanged. The buffer
-//! never exceeds the longest message that must be seen whole.
+//! never exceeds the longest message that must be seen whole. The framer of the other components finds the same messages.
 
 use super::Dice;
-use crate::codec::header::{BadLength, Header};
+use crate::codec::header::{BadLength, Header, peek};
 use crate::pipe::buffer::{BUFFER_BYTES, MAX_WHOLE_BYTES, MessageBuffer, NextMessage};
+use bytes::BytesMut;
+use quorate_pg_wire::scan::{FRAME_LIMIT_BYTES, Scanner};
+use quorate_pg_wire::{HEADER_BYTES, message, read_blocking, split_message};
 
 /// Messages whose text is inspected.
 fn whole(tag: u8) -> bool {
@@ -41,6 +44,48 @@ fn stream(dice: &mut Dice<'_>) -> Vec<u8> {
     stream
 }
 
+/// Whether each reader of `quorate-pg-wire` frames the stream as the relay's codec does.
+fn framer_agrees(stream: &[u8], limit: usize, dice: &mut Dice<'_>) -> bool {
+    let mut expected = Vec::new();
+    let mut rest = stream;
+    while let Ok(Some(header)) = peek(rest)
+        && let Some((whole, more)) = rest.split_at_checked(header.total)
+    {
+        expected.push(whole);
+        rest = more;
+    }
+    let ends_badly = peek(rest).is_err();
+
+    let mut buffer = BytesMut::new();
+    let mut split = Vec::new();
+    let mut scanner = Scanner::default();
+    let mut scanned = Vec::new();
+    let mut scan = Ok(());
+    let mut rest = stream;
+    while !rest.is_empty() {
+        let (piece, more) = rest.split_at(dice.piece(rest.len()));
+        rest = more;
+        buffer.extend_from_slice(piece);
+        while let Ok(Some((kind, body))) = split_message(&mut buffer, limit) {
+            split.push(message(kind, &body));
+        }
+        scan = scan
+            .and_then(|()| scanner.feed(piece, |head| scanned.push((head.kind, HEADER_BYTES + head.length))));
+    }
+    let mut rest = stream;
+    let mut body = Vec::new();
+    let is_read = |whole: &&[u8]| {
+        read_blocking(&mut rest, limit, &mut body).is_ok_and(|kind| message(kind, &body) == *whole)
+    };
+    // The scanner may also report the head of an incomplete last message.
+    split == expected
+        && split_message(&mut buffer, limit).is_err() == ends_badly
+        && scanned.starts_with(&Vec::from_iter(expected.iter().map(|whole| (whole[0], whole.len()))))
+        && scanned.len() <= expected.len() + 1
+        && scan.is_err() == ends_badly
+        && expected.iter().all(is_read)
+}
+
 pub fn check(input: &[u8]) {
     let mut dice = Dice(input);
     let mut stream = stream(&mut dice);
@@ -49,6 +94,7 @@ pub fn check(input: &[u8]) {
     stream.extend_from_slice(&dice.0[..cuts]);
     let mut dice = Dice(&dice.0[cuts..]);
     let (expected, ends_badly) = reference_parse(&stream);
+    assert!(framer_agrees(&stream, FRAME_LIMIT_BYTES as usize, &mut Dice(dice.0)));
 
     let (mut lane, mut sent, mut seen) = (MessageBuffer::default(), Vec::new(), Vec::new());
     let (mut fed, mut shown) = (0, 0);
@@ -109,4 +155,23 @@ pub fn check(input: &[u8]) {
     assert!(unseen <= usize::from(!bad), "{unseen} messages were not found");
     assert_eq!(sent.len() as u64, lane.processed());
     assert_eq!(sent, stream[..sent.len()], "bytes leave as they came");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_that_is_off_by_one_is_noticed() {
+        let agrees = |limit: u32| {
+            [3, 4, FRAME_LIMIT_BYTES, FRAME_LIMIT_BYTES + 1].iter().all(|length| {
+                let stream = [&b"d"[..], &length.to_be_bytes()].concat();
+                framer_agrees(&stream, limit as usize, &mut Dice(&[0; 5]))
+            })
+        };
+        assert_eq!(
+            [FRAME_LIMIT_BYTES - 1, FRAME_LIMIT_BYTES, FRAME_LIMIT_BYTES + 1].map(agrees),
+            [false, true, false]
+        );
+    }
 }

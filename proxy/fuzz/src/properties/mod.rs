@@ -5,6 +5,7 @@ pub mod guard;
 pub mod replication;
 pub mod sql;
 pub mod startup;
+pub mod tokens;
 
 /// Takes a target's random choices from the end of its input, so that the start remains the payload.
 pub struct Dice<'a>(pub &'a [u8]);

@@ -1,5 +1,5 @@
 //! A text's effects do not depend on how it is fragmented, and preceding text cannot hide a statement's
-//! effects.
+//! effects. The target also checks [`super::tokens`].
 
 use super::Dice;
 use crate::sql::{Catalog, Effects, StreamingAnalyser, analyse};
@@ -94,6 +94,11 @@ pub fn check(input: &[u8]) {
         rest = more;
     }
     assert_eq!(reader.finish(), whole, "{:?}", String::from_utf8_lossy(&text));
+
+    for text in [&text[..], input] {
+        let mut dice = Dice(input);
+        super::tokens::check(text, &mut |most| dice.piece(most));
+    }
 
     let mut behind = b"select 'x' /* ; */; listen x; ".to_vec();
     behind.extend_from_slice(&text);
