@@ -5,6 +5,7 @@ use super::fencing::route;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
+use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
 use quorate_model::backups::RestoreSpec;
@@ -30,7 +31,12 @@ impl Agent {
         &self,
         replica: &LocalReplica,
     ) -> Option<Result<(), InstanceError>> {
-        let (mut map, mut process) = (self.0.watch.clone(), replica.instance.process());
+        let was_started = replica.state().was_started;
+        let _place =
+            if was_started { None } else { Some(self.wait_for_place(replica, work_needs::to_start).await?) };
+        replica.state().was_started = true;
+        let mut map = self.0.watch.clone();
+        let mut process = replica.instance.process();
         let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
         let unwanted = async {
             // Not before the launch, so that the stop finds the postmaster.
@@ -87,6 +93,24 @@ impl Agent {
         let _changing = replica.changing.lock().await;
         replica.set_run(RunState::Building);
         self.0.changed.notify_one();
+        // A seeder takes its place when the other region is ready.
+        if database.is_following() {
+            return self.recording_progress(replica, Box::pin(self.fill_and_start(replica, database))).await;
+        }
+        let Some((_place, database)) = self.wait_for_place(replica, work_needs::to_build).await else {
+            return Ok(ReconcileResult::Continue);
+        };
+        self.recording_progress(replica, Box::pin(self.fill_and_start(replica, &database))).await
+    }
+
+    async fn fill_and_start(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
+        // The start must not wait for a second place.
+        replica.state().was_started = true;
+        let creating = database.is_creating();
         if creating && database.current.primary == replica.id {
             return self.bootstrap(replica, database).await;
         }

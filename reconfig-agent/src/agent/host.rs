@@ -33,6 +33,10 @@ pub trait ReplicaHost: Send + Sync + 'static {
     }
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
+    /// Sizes the work queue. The default keeps a simulation independent of its machine.
+    fn processors(&self) -> usize {
+        2
+    }
     /// The latest sample of each disk.
     fn disks(&self) -> Vec<DiskReport> {
         Vec::new()

@@ -13,6 +13,7 @@ mod capacity;
 mod disk;
 pub mod fencing;
 mod gate;
+mod heavy_work;
 pub mod host;
 mod lease;
 mod orders;
@@ -37,6 +38,7 @@ mod slots;
 mod tests;
 mod upkeep;
 mod wake_queue;
+mod work_needs;
 mod written_wal;
 
 pub use building::Restorer;
@@ -90,7 +92,9 @@ struct Inner {
     seeder: OnceLock<Arc<dyn crate::instance::RegionSeeder>>,
     region_confirmed_until: std::sync::atomic::AtomicU64,
     leader: watch::Receiver<Leader>,
-    scrubs: scrub::ScrubTurns,
+    work_queue: quorate_tasks::WorkQueue,
+    /// Held for as long as a read may take at `scrub_rate`, which all scrubs on the node share.
+    scrub_pace: tokio::sync::Mutex<()>,
     sleepers: sleep::Sleepers,
     written_wal: parking_lot::Mutex<written_wal::WrittenWal>,
     stop: CancellationToken,
@@ -110,6 +114,7 @@ impl Agent {
         stop: CancellationToken,
     ) -> Agent {
         let watch = map.watch();
+        let work_limits = heavy_work::work_limits(&watch.borrow(), host.processors());
         let agent = Agent(Arc::new(Inner {
             node,
             upstreams: host.upstreams(),
@@ -128,7 +133,8 @@ impl Agent {
             seeder: OnceLock::new(),
             region_confirmed_until: Default::default(),
             leader,
-            scrubs: Default::default(),
+            work_queue: quorate_tasks::WorkQueue::new(work_limits),
+            scrub_pace: Default::default(),
             sleepers: Default::default(),
             written_wal: Default::default(),
             stop,
@@ -142,8 +148,10 @@ impl Agent {
             .spawn();
         agent.sampling_task().spawn();
         agent.pushing_task().spawn();
-        tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().propose_wakes()));
-        tokio::spawn(agent.0.stop.clone().run_until_cancelled_owned(agent.clone().check_sleepers()));
+        agent.queue_task().spawn();
+        agent.wake_task().spawn();
+        agent.sleeper_check_task().spawn();
+        agent.scrub_supervisor().spawn();
         agent
     }
 

@@ -34,6 +34,7 @@ pub struct PostgresHost {
     config: HostConfig,
     peers: Arc<Peers>,
     upstreams: Arc<Upstreams>,
+    processors: usize,
 }
 
 impl PostgresHost {
@@ -44,7 +45,8 @@ impl PostgresHost {
             map.borrow().databases.get(&database)?.node_of(replica)
         });
         peers.register_stream(StreamKind::Tunnel, upstreams.clone());
-        Arc::new(PostgresHost { config, peers, upstreams })
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Arc::new(PostgresHost { config, peers, upstreams, processors })
     }
 
     /// The data of a database that the map no longer has keeps its user.
@@ -99,9 +101,6 @@ impl ReplicaHost for PostgresHost {
         instance.set_tunnel(&downstream);
         if let Some(record) = map.databases.get(&database) {
             instance.request_parameters(map.parameters(record));
-            if record.phase == quorate_model::Phase::Waking {
-                instance.skip_start_turn();
-            }
         }
         Ok(ReplicaParts {
             instance: Arc::new(instance),
@@ -127,6 +126,10 @@ impl ReplicaHost for PostgresHost {
 
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels> {
         self.upstreams.clone()
+    }
+
+    fn processors(&self) -> usize {
+        self.processors
     }
 
     fn disks(&self) -> Vec<DiskReport> {

@@ -326,7 +326,7 @@ impl Agent {
             return Ok(ReconcileResult::Continue);
         }
         if !replica.instance.is_complete() {
-            return waiting("a copy", Box::pin(self.build(replica, database))).await;
+            return Box::pin(self.build(replica, database)).await;
         }
         replica.renew_promise_if_restored(database).await?;
         let _changing = replica.changing.lock().await;

@@ -17,7 +17,7 @@ impl Agent {
         let starting = || InstanceError::SourceNotReady("this node is starting".to_owned());
         let (instance, seeder) = replica.instance.real().zip(self.0.seeder.get()).ok_or_else(starting)?;
         tracing::info!(database = %replica.database, replica = %replica.id, "seeding from the other region's archive");
-        instance.seed_by(seeder.as_ref()).await
+        quorate_tasks::waiting("a copy from the other region", instance.seed_by(seeder.as_ref())).await
     }
 
     /// Whether the WAL that a following replica needs next is gone.

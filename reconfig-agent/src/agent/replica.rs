@@ -61,6 +61,12 @@ pub struct LocalState {
     /// See [`quorate_model::ReplicaDetails::is_stranded`].
     pub is_stranded: bool,
     pub sleep: SleepReadiness,
+    /// See [`quorate_model::ReplicaDetails::is_queued`].
+    pub is_queued: bool,
+    /// When the replica's heavy work last advanced, or left the queue.
+    pub progress_at: Option<tokio::time::Instant>,
+    /// A further start takes no place in the work queue, because an election may wait for it.
+    pub was_started: bool,
     /// Its reconciler has ended. Another [`LocalReplica`] may have its files by now.
     pub is_gone: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
@@ -156,6 +162,9 @@ impl LocalReplica {
             wraparound: None,
             is_stranded: false,
             sleep: SleepReadiness::default(),
+            is_queued: false,
+            progress_at: None,
+            was_started: false,
             is_gone: false,
             replay: ReplayMeter::default(),
             divergent_at: None,

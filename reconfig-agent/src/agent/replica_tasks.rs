@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 type StartTask = fn(&Agent, &Arc<LocalReplica>, &Instance) -> TaskFuture;
 
-const REPLICA_TASKS: &[StartTask] = &[Agent::upkeep_task, Agent::slots_task, Agent::scrub_task];
+const REPLICA_TASKS: &[StartTask] = &[Agent::upkeep_task, Agent::slots_task];
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaTaskKey {
@@ -22,7 +22,7 @@ struct ReplicaTaskKey {
 }
 
 impl Agent {
-    /// Looks after the replay, settings, logical slots and data of every replica. Runs until it is dropped.
+    /// Looks after the replay, settings and logical slots of every replica. Runs until it is dropped.
     pub async fn watch_replay(self) {
         Task::new("agent.supervise_upkeep")
             .on_change("replicas", self.replica_changes())
@@ -36,19 +36,6 @@ impl Agent {
     /// Changes whenever this node gains or loses a replica that is awake.
     pub fn replica_changes(&self) -> watch::Receiver<()> {
         self.0.replicas_changed.subscribe()
-    }
-
-    fn scrub_task(&self, replica: &Arc<LocalReplica>, _: &Instance) -> TaskFuture {
-        Task::new("agent.watch_data").subject(replica.id).woken_by("map").repeat(
-            (self.clone(), replica.clone()),
-            |(agent, replica)| {
-                Box::pin(async move {
-                    quorate_tasks::waiting("the replica's end", agent.clone().watch_data(replica.clone()))
-                        .await;
-                    Ok(NextRun::OnTrigger)
-                })
-            },
-        )
     }
 
     fn sync_replica_tasks(&self, tasks: &mut KeyedTasks<ReplicaTaskKey>) {

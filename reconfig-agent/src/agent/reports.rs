@@ -166,6 +166,7 @@ impl Agent {
                 (report.details.scrub, report.details.wraparound) = (state.scrub, state.wraparound.clone());
             }
         }
+        self.report_work(replica, &mut report);
         if let Some(trouble) = self.impairment(replica) {
             match report.run {
                 RunState::Running => report.run = RunState::Impaired(trouble),

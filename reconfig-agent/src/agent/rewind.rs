@@ -9,6 +9,7 @@ use super::fencing::ReplicaTask;
 use super::host::{HostError, ReplicaInstance};
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
+use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
@@ -80,6 +81,9 @@ impl Agent {
         let overtaken = |failure: OrderError| InstanceError::SourceNotReady(failure.to_string());
         let replaced =
             || Err(InstanceError::SourceNotReady("another primary was elected meanwhile".to_owned()));
+        let Some(_place) = self.wait_for_place(replica, work_needs::to_rewind).await else {
+            return replaced();
+        };
         replica.attach_rewind(route.clone()).await.map_err(overtaken)?;
         self.with_primary(replica, database, true, instance.rewind()).await.unwrap_or_else(replaced)?;
         replica.downstream.cut().await;

@@ -6,17 +6,20 @@ use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::{LocalReplica, SleepReadiness};
 use super::wake_queue::WakeQueue;
+use super::work_needs;
 use crate::decide::order::STILL_OPEN;
 use crate::decide::{OrderError, OrderReply};
+use crate::map::ProposeError;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::sleep::{SleepOffer, WakeCause};
 use quorate_model::{Command, Database, DatabaseId, Epoch, PartitionMap, ReplicaId};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// Idle sessions need a moment to leave.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -29,7 +32,7 @@ const ASLEEP: &str = "its database sleeps";
 #[derive(Default)]
 pub(super) struct Sleepers {
     wanted: Mutex<WakeQueue>,
-    is_wanted: Notify,
+    is_wanted: Arc<Notify>,
     awaited: Mutex<BTreeSet<DatabaseId>>,
     faults: Mutex<Vec<(DatabaseId, ReplicaId, &'static str)>>,
 }
@@ -64,35 +67,52 @@ impl Agent {
         std::mem::take(&mut self.0.sleepers.awaited.lock())
     }
 
+    /// How many wakes this node will propose before that of `database`.
+    pub fn wakes_ahead_of(&self, database: DatabaseId) -> Option<usize> {
+        self.0.sleepers.wanted.lock().position(database)
+    }
+
+    pub(super) fn wake_task(&self) -> TaskFuture {
+        Task::new("sleep.propose_wakes")
+            .on_notify("wake request", self.0.sleepers.is_wanted.clone())
+            .min_pause(WAKE_PAUSE)
+            .until(&self.0.stop)
+            .repeat(self.clone(), |agent| Box::pin(agent.propose_wakes()))
+    }
+
     /// Thousands of clients that wait cost one entry at a time.
-    pub(super) async fn propose_wakes(self) {
-        let at_once = std::thread::available_parallelism().map_or(1, usize::from).max(2);
-        loop {
-            self.0.sleepers.is_wanted.notified().await;
-            let commands = self.0.sleepers.wanted.lock().due(&self.map(), at_once, unix_ms());
-            if !commands.is_empty() {
-                let _ = self.0.map.propose(Command::Batch(commands)).await;
-            }
-            sleep(WAKE_PAUSE).await;
+    async fn propose_wakes(&self) -> TaskResult {
+        let at_once = self.0.host.processors().max(2);
+        let commands = self.0.sleepers.wanted.lock().due(&self.map(), at_once, unix_ms());
+        // Status reports a map without a majority, and the clients repeat their requests.
+        if !commands.is_empty()
+            && let Err(ProposeError::Refused(refusal)) = self.0.map.propose(Command::Batch(commands)).await
+        {
+            return Err(refusal.into());
         }
+        Ok(NextRun::OnTrigger)
+    }
+
+    pub(super) fn sleeper_check_task(&self) -> TaskFuture {
+        Task::new("sleep.check_files")
+            .every(CHECK_INTERVAL)
+            .until(&self.0.stop)
+            .repeat(self.clone(), |agent| Box::pin(agent.check_sleepers()))
     }
 
     /// Looks at the files of the replicas that sleep, so that a lost or restored disk is found before it is needed.
-    pub(super) async fn check_sleepers(self) {
-        loop {
-            let (map, mut faults) = (self.map(), Vec::new());
-            for database in map.databases.on_node(self.0.node).filter(|database| database.is_asleep()) {
-                for replica in database.replicas_on(self.0.node) {
-                    faults.extend(
-                        self.0.host.fault_on_disk(replica).map(|fault| (database.id, replica, fault)),
-                    );
-                }
-                tokio::task::yield_now().await;
+    async fn check_sleepers(&self) -> TaskResult {
+        let map = self.map();
+        let mut faults = Vec::new();
+        for database in map.databases.on_node(self.0.node).filter(|database| database.is_asleep()) {
+            for replica in database.replicas_on(self.0.node) {
+                faults.extend(self.0.host.fault_on_disk(replica).map(|fault| (database.id, replica, fault)));
             }
-            *self.0.sleepers.faults.lock() = faults;
-            drop(map);
-            sleep(CHECK_INTERVAL).await;
+            quorate_tasks::progress();
+            tokio::task::yield_now().await;
         }
+        *self.0.sleepers.faults.lock() = faults;
+        Ok(NextRun::OnTrigger)
     }
 
     pub(super) fn faults_of_sleepers(&self) -> Vec<(DatabaseId, ReplicaId, String)> {
@@ -162,9 +182,17 @@ impl Agent {
         database: &Database,
     ) -> Result<bool, HostError> {
         let slept_in = replica.instance.slept_in().filter(|_| !replica.instance.may_be_restored());
-        if !slept_in.is_some_and(|term| may_wake_as_primary(replica.id, database, term)) {
+        let may_wake =
+            |record: &Database| slept_in.is_some_and(|term| may_wake_as_primary(replica.id, record, term));
+        if !may_wake(database) {
             return Ok(false);
         }
+        // Another primary may be elected during the wait.
+        let place = self.wait_for_place(replica, work_needs::to_start).await;
+        let Some((_, database)) = place.as_ref().filter(|(_, record)| may_wake(record)) else {
+            return Ok(false);
+        };
+        replica.state().was_started = true;
         self.0.upstreams.cut_all(replica.database).await;
         replica.instance.wake_primary().await?;
         replica.state().woke_as_primary(database);

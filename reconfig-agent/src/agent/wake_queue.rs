@@ -1,6 +1,7 @@
 //! Wakes the databases that this node's clients wait for a few at a time, the longest wait first. Pure.
 //!
-//! Dozens of instances that start at once miss their deadlines, and the elections that follow starve those that are awake.
+//! This is a decision about the cluster, made from the map: a wake takes memory on all nodes of its database at once, and
+//! this node may be none of them. Each of them then starts its replica through its work queue.
 
 use quorate_model::sleep::WakeCause;
 use quorate_model::{Command, Database, DatabaseId, NodeId, PartitionMap};
@@ -27,6 +28,10 @@ impl WakeQueue {
             Some(known) => (known.cause, known.last_ms) = (cause, now_ms),
             None => self.0.push(WakeRequest { database, cause, last_ms: now_ms }),
         }
+    }
+
+    pub fn position(&self, database: DatabaseId) -> Option<usize> {
+        self.0.iter().position(|request| request.database == database)
     }
 
     /// What to propose, so that `at_once` databases wake on a node. A wake that is stuck leaves its place.

@@ -1,6 +1,7 @@
 //! Wakes only a few databases at a time for work that nobody waits for. Pure.
 //!
 //! A lost node may have held a copy of thousands, and each takes memory until its turn for a rebuild has come.
+//! This limits how many stay awake in the whole cluster, which no node's work queue knows.
 
 use quorate_model::DatabaseId;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ impl WakePacing {
         has_place
     }
 
-    /// It sleeps again, has nothing left to do, or is gone.
+    /// Releases the database's place.
     pub fn end(&mut self, database: DatabaseId) {
         self.0.remove(&database);
     }

@@ -81,7 +81,7 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
             let waited = view.now_ms.saturating_sub(progress.entered_ms);
             let recorded = match &database.phase {
                 Phase::QuorumLost { missing: known, .. } => *known == missing,
-                _ => waited < view.timers.quorum_lost_after,
+                _ => waited.min(view.since_progress(missing.iter().copied())) < view.timers.quorum_lost_after,
             };
             if !recorded {
                 let names: Vec<String> = missing.iter().map(|r| describe(view, database, *r)).collect();

@@ -40,7 +40,8 @@ pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, repl
     view.is_failed_or_divergent(replica)
         || is_abandoned(view, database, replica)
         || (lost(view, database, replica)
-            && view.unhealthy_for(database, replica) >= view.timers.replace_after)
+            && view.unhealthy_for(database, replica).min(view.since_progress([replica]))
+                >= view.timers.replace_after)
 }
 
 /// Whether a replica is beyond repair or has been unavailable for too long.
@@ -55,6 +56,7 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, rep
             return lost(view, database, replica);
         }
         _ if is_waited_for(view, database, replica) => return false,
+        _ if view.since_progress([replica]) < view.timers.replace_after => return false,
         _ => {}
     }
     match database.replicas.get(&replica).map(|r| r.state) {

@@ -39,7 +39,7 @@ pub fn claim(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
 /// Rolls back an operation that exceeded its limits, or fails it if it cannot be rolled back.
 pub fn abort_if_overdue(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let operation = owned_operation(view, database).filter(|o| o.state == OperationState::Running)?;
-    let because = overdue(view, operation)?;
+    let because = overdue(view, database, operation)?;
     if operation.can_be_cancelled().is_ok() {
         return Some(Decision::Abort { operation: operation.id, attempt: operation.attempt, because });
     }
@@ -47,13 +47,17 @@ pub fn abort_if_overdue(view: &ClusterView<'_>, database: &Database) -> Option<D
         .then(|| end_operation(operation, OperationState::Failed(because), EventDraft::Nothing))
 }
 
-fn overdue(view: &ClusterView<'_>, operation: &Operation) -> Option<String> {
+fn overdue(view: &ClusterView<'_>, database: &Database, operation: &Operation) -> Option<String> {
     if operation.attempt > MAX_ATTEMPTS {
         return Some(format!("{MAX_ATTEMPTS} coordinators did not finish it; last step: {}", operation.step));
     }
     let limit_ms = operation.kind.limit_ms() + view.map.switchover_options(operation).wait_ms;
-    (held_for(view, operation) > limit_ms)
-        .then(|| format!("not finished within {} minutes; last step: {}", limit_ms / 60_000, operation.step))
+    let mut awaited = database.members();
+    if let OperationKind::MoveReplica { built, .. } = operation.kind {
+        awaited.insert(built);
+    }
+    (held_for(view, operation).min(view.since_progress(awaited)) > limit_ms)
+        .then(|| format!("no progress within {} minutes; last step: {}", limit_ms / 60_000, operation.step))
 }
 
 fn failed(operation: &Operation, reason: impl Into<String>) -> Vec<Decision> {
@@ -195,7 +199,7 @@ pub fn dropping(view: &ClusterView<'_>, database: &Database) -> Vec<Decision> {
             Vec::new()
         };
     };
-    let overdue = overdue(view, operation);
+    let overdue = overdue(view, database, operation);
     if !left.is_empty() && overdue.is_none() {
         return record_step(Some(operation), OperationStep::Deleting { left: left.len() as u32 })
             .into_iter()

@@ -46,7 +46,9 @@ pub(super) fn replace(view: &ClusterView<'_>, database: &Database, progress: &Te
     // A reboot is cheaper than a base backup, but it does not repair a divergent replica.
     let may_return =
         database.copies().any(|r| r != candidate && !is_lost(r) && !is_abandoned(view, database, r));
-    if building || may_return && waited < view.timers.replace_after {
+    if building
+        || may_return && waited.min(view.since_progress(database.members())) < view.timers.replace_after
+    {
         return Vec::new();
     }
     // If every node holds a replica, a lost one is dropped. A failed member answers no fence, so no cover

@@ -87,7 +87,7 @@ pub(super) fn recover(
         .filter_map(|r| Some((r, progress.fences.get(&r)?.position?)))
         .filter(|(r, _)| database.node_of(*r).is_some_and(|n| !view.down.contains_key(&n)))
         .collect();
-    let asked_for = held_for(view, operation);
+    let asked_for = held_for(view, operation).min(view.since_progress(database.members()));
     let reachable = |r: ReplicaId| database.node_of(r).is_some_and(|n| !view.down.contains_key(&n));
     if asked_for < LAST_CHANCE_MS && database.copies().any(|r| reachable(r) && !answered.contains_key(&r)) {
         return None;

@@ -99,6 +99,7 @@ pub(super) fn waking(
     let can_commit =
         runs(current.primary) && current.voters.iter().filter(|id| runs(**id)).count() >= current.k as usize;
     let patience = if can_commit { view.timers.report_stale } else { view.timers.restart_patience };
-    let is_over = view.now_ms.saturating_sub(progress.entered_ms) >= patience;
+    let waited = view.now_ms.saturating_sub(progress.entered_ms);
+    let is_over = waited.min(view.since_progress(current.members())) >= patience;
     (is_over || !current.members().any(is_awaited)).then(|| elect(view, database))
 }

@@ -87,7 +87,7 @@ pub(super) fn next_step(
             (false, true) => view.timers.report_stale + options.wait_ms,
             (false, false) => 0,
         };
-        if held_for(view, operation) < patience {
+        if held_for(view, operation).min(view.since_progress(target)) < patience {
             return None;
         }
         let because = "the target does not follow the primary closely; see SHOW REPLICAS";

@@ -13,6 +13,7 @@ mod explanations;
 mod majors;
 mod operations;
 mod promotions;
+mod queueing;
 mod recovery;
 mod repairs;
 mod rollouts;

@@ -111,6 +111,18 @@ impl ClusterView<'_> {
         self.now_ms.saturating_sub(since.max(self.leading_since_ms))
     }
 
+    /// How many milliseconds ago one of the replicas last waited in its node's work queue, or advanced in that work;
+    /// `u64::MAX` if none did. No time limit counts more than this.
+    pub fn since_progress(&self, replicas: impl IntoIterator<Item = ReplicaId>) -> u64 {
+        let of_replica = |replica| {
+            let last = self.reports.get(&replica)?;
+            Some(
+                last.report.details.since_progress_ms?.saturating_add(self.now_ms.saturating_sub(last.at_ms)),
+            )
+        };
+        replicas.into_iter().filter_map(of_replica).min().unwrap_or(u64::MAX)
+    }
+
     /// Whether a replica reports that it has failed or is divergent.
     pub fn is_failed_or_divergent(&self, replica: ReplicaId) -> bool {
         matches!(self.report(replica).map(|r| &r.run), Some(RunState::Failed(_) | RunState::Divergent))

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// A base backup of a large database takes hours; one that takes longer than this is given up and tried again.
+/// A copy that reports no progress for this long is given up and tried again.
 pub(super) const SEED_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A copy is flushed as it grows. One flush at its end would stall the disk, and every commit on it.

@@ -11,6 +11,7 @@ use super::process;
 use super::restore::{self, RestoreSource};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::settings::SUPERUSER;
+use super::write_watch::until_unwritten;
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
 use quorate_model::Epoch;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
+/// How long initdb may write nothing.
 const INITDB_DEADLINE: Duration = Duration::from_secs(120);
 const FIRST_START_DEADLINE: Duration = Duration::from_secs(60);
 const STATEMENTS_DEADLINE: Duration = Duration::from_secs(60);
@@ -103,7 +105,8 @@ impl Instance {
         match (&wanted.restore, &wanted.template) {
             (Some(source), _) => self.inner.replay(source.copy.as_ref(), None).await?,
             (None, Some(sockets)) => {
-                tool::run("pg_basebackup", self.base_backup(sockets, None), SEED_DEADLINE, |_| ()).await?
+                let command = self.base_backup(sockets, None);
+                tool::run("pg_basebackup", command, SEED_DEADLINE, |_| self.inner.note_progress()).await?
             }
             (None, None) => self.inner.initdb().await?,
         }
@@ -179,7 +182,17 @@ impl Inner {
             .args(["-U", SUPERUSER, "-A", "trust", "--no-sync"])
             .args(self.pg.version().initdb_arguments());
         // Flushed once, with everything else, when the marker is set.
-        tool::run("initdb", command, INITDB_DEADLINE, |_| ()).await
+        tokio::select! {
+            ended = tool::run("initdb", command, SEED_DEADLINE, |_| ()) => ended,
+            () = until_unwritten(&self.paths.data, INITDB_DEADLINE, || self.note_progress()) => {
+                Err(InstanceError::Timeout { what: "the next write of initdb", after: INITDB_DEADLINE })
+            }
+        }
+    }
+
+    /// Tells the watchers of [`Instance::seed_progress`] that work without a known size has advanced.
+    fn note_progress(&self) {
+        self.seed.send_modify(|_| ());
     }
 
     /// Before the first start, because the probe connects to it at once.

@@ -5,13 +5,12 @@ use super::files::{self, blocking};
 use super::process::{self, PostmasterState};
 use super::settings::InstanceSettings;
 use super::tuning::TunedValues;
-use super::{Inner, Instance, StopMode, callers, orphan, start_turns, unfilled_segment};
+use super::{Inner, Instance, StopMode, callers, orphan, unfilled_segment};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::settings::fixed::fixed_because;
 use quorate_model::slots::{PLUGINS, RETRY_INTERVAL, WAL_LEVEL};
 use rustix::process::Signal;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Replay after a crash has no bound in PostgreSQL, and giving up would only start it over. A caller that cannot wait
@@ -53,8 +52,7 @@ impl Instance {
                 launched?;
                 self.inner.wait_until_answering(START_DEADLINE).await
             };
-            let is_restart = self.inner.was_started.swap(true, Ordering::Relaxed);
-            let started = if is_restart { start.await } else { start_turns::in_turn(start).await };
+            let started = start.await;
             // A failed start must not leave a postmaster whose role the agent has not recorded.
             if started.is_err() && self.inner.process.borrow().is_live() {
                 self.stop(StopMode::Immediate, QUICK).await?;

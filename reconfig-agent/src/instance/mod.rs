@@ -61,7 +61,6 @@ mod sleep;
 mod slots;
 mod spawn;
 mod stall;
-mod start_turns;
 pub mod statistics;
 mod sync_names;
 mod takeover;
@@ -81,6 +80,7 @@ mod wal_directory;
 mod wal_receiver;
 mod wal_scan;
 mod without_sql;
+mod write_watch;
 
 pub use anchor_files::{AnchorFile, AnchorListing};
 pub use archiving::LogIdentity;
@@ -113,7 +113,6 @@ use parking_lot::Mutex;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{CopyProgress, DatabaseId, ReplicaId};
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
@@ -150,8 +149,6 @@ struct Inner {
     /// See [`Instance::hold_data`].
     readers: Arc<tokio::sync::RwLock<()>>,
     process: watch::Sender<PostmasterState>,
-    /// By this daemon. See [`start_turns`].
-    was_started: AtomicBool,
     postmaster: Mutex<Option<Arc<process::PostmasterProcess>>>,
     /// See [`unusable`].
     storage_failure: Mutex<Option<String>>,
@@ -206,7 +203,6 @@ impl Instance {
             lifecycle: tokio::sync::Mutex::new(()),
             readers: Arc::default(),
             process: watch::Sender::new(PostmasterState::Down),
-            was_started: AtomicBool::new(false),
             postmaster: Mutex::new(None),
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),

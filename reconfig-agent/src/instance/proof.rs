@@ -115,6 +115,7 @@ async fn check(sockets: &Path) -> Result<usize, InstanceError> {
             (Some("r"), false) => format!("COPY {name} TO '/dev/null' (FORMAT text)"),
             (_, false) => continue,
         };
+        quorate_tasks::progress();
         if let Some(fault) = session.rows(WHAT, &sql).await?.first().and_then(|row| row.text(0)) {
             return Err(InstanceError::NotRestored(format!(
                 "{name} is corrupt in the restored copy: {fault}"

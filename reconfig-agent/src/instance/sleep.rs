@@ -9,7 +9,6 @@ use super::lifecycle::{START_DEADLINE, StartRole};
 use super::{Instance, StopMode, process};
 use quorate_model::Epoch;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
@@ -48,10 +47,8 @@ impl Instance {
         std::fs::read_to_string(self.inner.paths.sleep_mark()).ok()?.parse().ok()
     }
 
-    /// A client waits for the next start.
-    pub fn skip_start_turn(&self) {
-        self.inner.was_started.store(true, Ordering::Relaxed);
-    }
+    #[deprecated(note = "an instance starts at once; the agent's work queue orders the starts")]
+    pub fn skip_start_turn(&self) {}
 
     /// After a failure the mark is gone, so the next start is as a standby.
     pub async fn wake_primary(&self) -> Result<(), InstanceError> {

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
 /// How much of the end of stderr is kept for the error.
 const MESSAGE_LIMIT_BYTES: usize = 2000;
@@ -21,8 +22,8 @@ impl Drop for Running {
     }
 }
 
-/// Runs a program until it ends, `deadline` passes, or the future is dropped. `on_message` sees its messages as
-/// they come.
+/// Runs a program until it ends, prints nothing for `deadline`, or the future is dropped. `on_message` sees its
+/// messages as they come.
 pub async fn run(
     program: &'static str,
     mut command: Command,
@@ -33,15 +34,14 @@ pub async fn run(
     let mut running = Running(Some(spawn::spawn(command).await?));
     let Some(child) = running.0.as_mut() else { return Ok(()) };
     let messages = child.stderr.take();
-    let finished = tokio::time::timeout(deadline, async {
+    let finished = async {
         let text = match messages {
-            Some(pipe) => collect(pipe, &mut on_message).await,
+            Some(pipe) => collect(pipe, deadline, &mut on_message).await?,
             None => String::new(),
         };
-        (child.wait().await, text)
-    })
-    .await;
-    let Ok((status, text)) = finished else {
+        Some((timeout(deadline, child.wait()).await.ok()?, text))
+    };
+    let Some((status, text)) = finished.await else {
         return Err(InstanceError::Timeout { what: program, after: deadline });
     };
     running.0 = None;
@@ -52,10 +52,15 @@ pub async fn run(
     }
 }
 
-async fn collect(mut pipe: impl AsyncRead + Unpin, on_message: &mut impl FnMut(&str)) -> String {
+/// `None` if the pipe is silent for `deadline`.
+async fn collect(
+    mut pipe: impl AsyncRead + Unpin,
+    deadline: Duration,
+    on_message: &mut impl FnMut(&str),
+) -> Option<String> {
     let mut kept = String::new();
     let mut buffer = [0u8; 1024];
-    while let Ok(n @ 1..) = pipe.read(&mut buffer).await {
+    while let Ok(n @ 1..) = timeout(deadline, pipe.read(&mut buffer)).await.ok()? {
         let text = String::from_utf8_lossy(&buffer[..n]);
         on_message(&text);
         kept.push_str(&text);
@@ -63,7 +68,7 @@ async fn collect(mut pipe: impl AsyncRead + Unpin, on_message: &mut impl FnMut(&
             kept = end_of(&kept);
         }
     }
-    end_of(&kept).trim().to_owned()
+    Some(end_of(&kept).trim().to_owned())
 }
 
 fn end_of(text: &str) -> String {

@@ -2,6 +2,7 @@
 //! read rarely. What it finds goes into the map, and [`crate::decide`] repairs it.
 
 mod pass;
+mod tasks;
 
 use super::Agent;
 use super::host::HostError;
@@ -10,134 +11,15 @@ use crate::instance::Instance;
 use crate::protocol::{IncomingScrub, ScrubRequest};
 use pass::ScrubPass;
 use quorate_clock::unix_ms;
-use quorate_model::damage::{self, Damage, SCRUB_REQUEST, ScrubRecord};
-use quorate_model::settings::{SCRUB_INTERVAL, SCRUB_RATE};
-use quorate_model::{Database, DatabaseId, Feature, Lsn, NodeId, PartitionMap, Phase, ReplicaId, Timeline};
+use quorate_model::damage::{self, Damage, ScrubRecord};
+use quorate_model::settings::SCRUB_RATE;
+use quorate_model::{Database, DatabaseId, Lsn, NodeId, ReplicaId};
 use quorate_pg_files::page::PAGE_BYTES;
 use quorate_transport::{Protocol, Replied};
-use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
-
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Lengths are also compared when the primary or its followers change.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// A database that was never scrubbed is after this long as a primary.
-const FIRST_SCRUB_MS: u64 = 600_000;
-/// A scrub that left a replica out is repeated after this long.
-const REPEAT_MS: u64 = 86_400_000;
-/// A new primary first serves the clients that have waited.
-const ANALYZE_DELAY: Duration = Duration::from_secs(30);
-
-#[derive(Default)]
-pub struct ScrubTurns {
-    /// Held for as long as a read may take at `scrub_rate`.
-    reading: Mutex<()>,
-    /// A node leads one routine scrub at a time.
-    routine: Mutex<()>,
-}
-
-fn due_ms(last: Option<&ScrubRecord>, primary_since_ms: u64, interval_ms: u64) -> u64 {
-    match last {
-        None => primary_since_ms + FIRST_SCRUB_MS.min(interval_ms),
-        Some(last) => (last.ended_ms + REPEAT_MS.min(interval_ms))
-            .max(last.whole_ms.map_or(0, |at_ms| at_ms + interval_ms)),
-    }
-}
+use tokio::time::{Instant, sleep_until};
 
 impl Agent {
-    /// Looks after the database's data whenever this replica is its primary.
-    pub(super) async fn watch_data(self, replica: Arc<LocalReplica>) {
-        let Some(instance) = replica.instance.real() else { return };
-        while !replica.state().is_gone {
-            sleep(LOOK_INTERVAL).await;
-            let Some(database) = self.led_by(&replica) else { continue };
-            let is_deposed = |map: &Arc<PartitionMap>| {
-                map.databases.get(&database.id).is_none_or(|now| {
-                    now.primary_since != database.primary_since
-                        || matches!(now.phase, Phase::Dropping | Phase::Asleep)
-                })
-            };
-            let is_deposed = |map: &Arc<PartitionMap>| is_deposed(map) || replica.state().is_gone;
-            let mut maps = self.0.watch.clone();
-            let analyze = async {
-                if database.lineage.last().is_some_and(|entry| entry.timeline > Timeline(1)) {
-                    sleep(ANALYZE_DELAY).await;
-                    if let Err(error) = instance.analyze_after_promotion().await {
-                        tracing::info!(database = %database.id, %error, "not all tables were analyzed after the promotion");
-                    }
-                }
-                std::future::pending::<Infallible>().await
-            };
-            tokio::select! {
-                () = async { _ = maps.wait_for(is_deposed).await } => replica.state().scrub = None,
-                never = self.keep_comparing(&replica, instance) => match never {},
-                never = self.keep_scrubbing(&replica, instance) => match never {},
-                never = analyze => match never {},
-            }
-        }
-    }
-
-    /// The record, if it is stable under this replica.
-    fn led_by(&self, replica: &LocalReplica) -> Option<Database> {
-        let (map, leads) = (self.map(), replica.state().leading.is_some());
-        let database = map.databases.get(&replica.database).filter(|_| leads)?;
-        let is_led = database.phase == Phase::Stable && database.current.primary == replica.id;
-        (is_led && map.supports(Feature::Repair)).then(|| database.clone())
-    }
-
-    async fn keep_comparing(&self, replica: &LocalReplica, instance: &Instance) -> Infallible {
-        let (mut compared, mut due) = (None, Instant::now());
-        loop {
-            if let Some(database) = self.led_by(replica) {
-                let followers = &database.current.voters & &self.0.upstreams.followers(database.id);
-                let now = Some((database.epoch, followers.clone()));
-                if now != compared || Instant::now() >= due {
-                    let mut pass = ScrubPass::new(self, instance, &database, &followers);
-                    let outcome = pass.compare_lengths().await;
-                    let is_whole = outcome.is_ok() && pass.replicas().len() > followers.len();
-                    (compared, due) =
-                        (now, Instant::now() + if is_whole { COMPARE_INTERVAL } else { 6 * RETRY_PAUSE });
-                }
-            }
-            sleep(LOOK_INTERVAL).await;
-        }
-    }
-
-    async fn keep_scrubbing(&self, replica: &LocalReplica, instance: &Instance) -> Infallible {
-        let (mut maps, began_ms) = (self.0.watch.clone(), unix_ms());
-        let request_of =
-            |map: &PartitionMap| map.database_value(replica.database, &SCRUB_REQUEST).unwrap_or(0);
-        loop {
-            sleep(LOOK_INTERVAL).await;
-            let (map, Some(database)) = (self.map(), self.led_by(replica)) else { continue };
-            let (request, last) = (request_of(&map), map.scrub_record(&database));
-            let is_awaited = !map.is_damaged(&database, replica.id)
-                && map.damaged(&database).any(|r| map.awaits_scrub(&database, r));
-            let is_requested = is_awaited || request > last.as_ref().map_or(0, |last| last.request);
-            let is_due = map
-                .limit_setting(&database, &SCRUB_INTERVAL)
-                .is_some_and(|seconds| unix_ms() >= due_ms(last.as_ref(), began_ms, seconds * 1_000));
-            let turn = self.0.scrubs.routine.try_lock().ok().filter(|_| is_due);
-            if !is_requested && turn.is_none() {
-                continue;
-            }
-            let outcome = tokio::select! {
-                outcome = self.scrub(replica, instance, &database, request) => outcome,
-                () = async { _ = maps.wait_for(|map| request_of(map) != request).await } => Ok(()),
-            };
-            drop(turn);
-            replica.state().scrub = None;
-            if let Err(error) = outcome {
-                tracing::info!(database = %database.id, %error, "the scrub is begun again");
-                sleep(RETRY_PAUSE).await;
-            }
-        }
-    }
-
     async fn scrub(
         &self,
         replica: &LocalReplica,
@@ -217,7 +99,7 @@ impl Agent {
             IncomingScrub::List { reply } => reply.with(instance.relation_files().await?),
             IncomingScrub::Checkpoint { reply } => instance.checkpoint().await.map(|()| reply.with(()))?,
             IncomingScrub::Read { pieces, reply } => {
-                let _turn = self.0.scrubs.reading.lock().await;
+                let _paced = self.0.scrub_pace.lock().await;
                 let began = Instant::now();
                 let (redo, pieces) = instance.read_pages(pieces).await?;
                 let bytes =
@@ -228,23 +110,5 @@ impl Agent {
                 reply.with((redo, pieces))
             }
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_scrub_that_left_a_replica_out_is_soon_repeated() {
-        let due_day = |ended: u64, whole: u64| {
-            let last = ScrubRecord {
-                ended_ms: ended * REPEAT_MS,
-                whole_ms: Some(whole * REPEAT_MS),
-                ..ScrubRecord::default()
-            };
-            due_ms(Some(&last), 0, 7 * REPEAT_MS) / REPEAT_MS
-        };
-        assert_eq!([due_day(7, 7), due_day(14, 7), due_day(8, 7)], [14, 15, 14]);
     }
 }

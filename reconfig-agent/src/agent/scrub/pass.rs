@@ -278,6 +278,7 @@ impl<'a> ScrubPass<'a> {
                 Err(error) => Err(error.to_string()),
             };
             tries += 1;
+            quorate_tasks::progress();
             if reply.is_ok() || tries == TRIES {
                 return reply;
             }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
+mod queueing;
 
 use super::fencing::route;
 use super::host::StandbyTunnel;

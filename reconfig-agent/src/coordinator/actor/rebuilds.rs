@@ -1,4 +1,6 @@
 //! Proposes the new copies that [`rebuilds::schedule`] admits.
+//!
+//! Only the leader can choose their nodes, and count what each node sends. The chosen node's work queue runs the copy.
 
 use super::Actor;
 use crate::decide::{ClusterView, TroubleCache, rebuilds};

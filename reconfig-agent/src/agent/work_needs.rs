@@ -1,0 +1,73 @@
+//! Which kind of place in the work queue a replica needs, according to the map. Pure.
+
+use super::fencing::route;
+use quorate_model::tenants::TEMPLATE;
+use quorate_model::{Database, OperationStep, PartitionMap, Phase, ReplicaId, ReplicaState};
+use quorate_tasks::WorkKind;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WorkNeed {
+    Place(WorkKind),
+    /// The primary is still being created. A secondary that took a place now would only keep it from others.
+    Primary,
+    /// The work cannot be done now.
+    Nothing,
+}
+
+pub(super) type NeedOf = fn(&PartitionMap, &Database, ReplicaId) -> WorkNeed;
+
+/// Whether the database may be unable to commit until this replica works.
+fn restores_quorum(database: &Database, replica: ReplicaId) -> bool {
+    let is_up = |id: &&ReplicaId| {
+        **id != replica && database.replicas.get(*id).is_some_and(|other| other.state == ReplicaState::Up)
+    };
+    let current = &database.current;
+    let commits_without = database.is_settled()
+        && current.primary != replica
+        && current.voters.iter().filter(is_up).count() >= current.k.max(1) as usize;
+    !database.is_following() && !commits_without
+}
+
+pub(super) fn to_start(_: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+    WorkNeed::Place(match database.phase {
+        Phase::Waking => WorkKind::Wake,
+        _ if restores_quorum(database, replica) => WorkKind::QuorumStart,
+        _ => WorkKind::Start,
+    })
+}
+
+pub(super) fn to_rewind(_: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+    match route(database) {
+        None => WorkNeed::Nothing,
+        Some(_) if restores_quorum(database, replica) => WorkNeed::Place(WorkKind::QuorumCopy),
+        Some(_) => WorkNeed::Place(WorkKind::Rewind),
+    }
+}
+
+/// For a database whose primary is in this region.
+pub(super) fn to_build(map: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+    if database.is_creating() {
+        return to_create(map, database, replica);
+    }
+    let has_source = database.primary().is_some_and(|primary| !map.is_damaged(database, primary));
+    if !has_source || database.members().contains(&replica) {
+        return WorkNeed::Nothing;
+    }
+    WorkNeed::Place(if restores_quorum(database, replica) { WorkKind::QuorumCopy } else { WorkKind::Rebuild })
+}
+
+fn to_create(map: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+    let is_primary = database.current.primary == replica;
+    let operation = database.operation.and_then(|id| map.operations.get(&id));
+    let has_primary = operation.is_none_or(|operation| {
+        matches!(operation.step, OperationStep::Copying { .. } | OperationStep::Opening)
+    });
+    let has_data = map.backups.restores.contains_key(&database.id)
+        || map.database_value(database.id, &TEMPLATE).is_some();
+    match (is_primary, has_data) {
+        (false, _) if !has_primary => WorkNeed::Primary,
+        (_, true) => WorkNeed::Place(WorkKind::Restore),
+        (true, false) => WorkNeed::Place(WorkKind::Creation),
+        (false, false) => WorkNeed::Place(WorkKind::CreationCopy),
+    }
+}
