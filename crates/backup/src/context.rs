@@ -18,9 +18,10 @@ use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Of the threads that take base backups and run proofs.
@@ -44,10 +45,22 @@ pub struct BackupParts {
 pub struct KeptReplica {
     pub instance: Instance,
     pub roster: Mutex<Assignments>,
-    /// Makes a standby ask its primary at once.
-    pub wake: Notify,
+    /// Triggers the shipper.
+    pub wake: Arc<Notify>,
+    /// The shipper's next step asks the primary, even if it knows of no work.
+    pub must_ask: AtomicBool,
+    /// Triggers the upkeep of the archive's slot.
+    pub upkeep: Arc<Notify>,
     pub packs: PackCache,
     pub leftovers: LeftoverPacks,
+}
+
+impl KeptReplica {
+    /// Makes a standby ask its primary at once.
+    pub fn ask_now(&self) {
+        self.must_ask.store(true, Ordering::SeqCst);
+        self.wake.notify_one();
+    }
 }
 
 /// Which runtime's threads a store's connections run on.
@@ -65,11 +78,6 @@ pub struct BackupNode {
     pub urgent: Handle,
     /// For what can wait for the databases' own work.
     pub patient: Handle,
-    /// Turns of their own, so that a database with nothing to restore waits for no other's routine work.
-    pub first_base_turns: Arc<Semaphore>,
-    pub base_turn: Arc<Semaphore>,
-    pub proof_turn: Arc<Semaphore>,
-    pub survey_turns: Arc<Semaphore>,
     pub stop: CancellationToken,
 }
 
@@ -88,17 +96,12 @@ fn runtime(name: &str, niceness: Option<i32>) -> io::Result<Handle> {
 
 impl BackupNode {
     pub fn new(parts: BackupParts, stop: CancellationToken) -> io::Result<BackupNode> {
-        let turns = |count| Arc::new(Semaphore::new(count));
         Ok(BackupNode {
             parts,
             replicas: Mutex::default(),
             stores: Mutex::default(),
             urgent: runtime("archive", None)?,
             patient: runtime("backup", Some(PATIENT_NICENESS))?,
-            first_base_turns: turns(2),
-            base_turn: turns(1),
-            proof_turn: turns(1),
-            survey_turns: turns(2),
             stop,
         })
     }

@@ -49,7 +49,8 @@ pub fn start(parts: BackupParts, stop: &CancellationToken) -> std::io::Result<Ba
     metrics::register();
     node.parts.peers.serve_requests(service::BackupService(node.clone()));
     node.parts.agent.restore_by(Arc::new(restoring::NodeRestorer(node.clone())));
-    node.urgent.spawn(stop.clone().run_until_cancelled_owned(reconciler::supervise(node.clone())));
-    node.patient.spawn(stop.clone().run_until_cancelled_owned(cleanup::run(node.clone())));
+    reconciler::supervisor(&node).spawn_on(&node.urgent);
+    primary::lag_task(&node).spawn_on(&node.urgent);
+    cleanup::task(&node).spawn_on(&node.patient);
     Ok(Backups(node))
 }

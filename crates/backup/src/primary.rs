@@ -6,12 +6,14 @@ use crate::requests::{AssignmentAnswer, AssignmentQuestion, FLUSH_LIMIT, QUICK, 
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveNote;
 use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap};
+use quorate_tasks::{NextRun, Task, TaskFuture, spawn_once};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 pub const MOVED: &str = "the primary is changing";
 const FLUSH_POLL: Duration = Duration::from_millis(10);
+const LAG_EVERY: Duration = Duration::from_secs(1);
 const WAKE_EVERY: Duration = Duration::from_millis(250);
 
 pub fn branch_of(map: &PartitionMap, database: &Database) -> Option<BranchKey> {
@@ -108,7 +110,10 @@ pub async fn flush(node: &Arc<BackupNode>, id: DatabaseId) -> Result<u64, String
                 database.copies().filter_map(|replica| Some((replica, database.node_of(replica)?)))
             {
                 let node = node.clone();
-                tokio::spawn(async move { node.ask(to, WakeShipper(replica), QUICK).await });
+                spawn_once(
+                    "backup.wake_shipper",
+                    async move { node.ask(to, WakeShipper(replica), QUICK).await },
+                );
             }
         }
     }
@@ -126,6 +131,24 @@ pub fn statuses(node: &BackupNode) -> Vec<(DatabaseId, ArchiveStatus)> {
         Some((database.id, roster.status(now_ms)))
     };
     map.databases.on_node(node.parts.peers.me()).filter_map(status).collect()
+}
+
+/// Keeps the metric of the archives' lag current.
+pub fn lag_task(node: &Arc<BackupNode>) -> TaskFuture {
+    Task::new("backup.measure_lag")
+        .on_change("map", node.parts.map.watch())
+        .woken_by("every 1s while there are archives")
+        .min_pause(LAG_EVERY)
+        .until(&node.stop)
+        .repeat(node.clone(), |node| {
+            Box::pin(async move {
+                crate::metrics::set_lag(
+                    statuses(node).iter().map(|(_, status)| status.lag_ms).max().unwrap_or(0),
+                );
+                let has_archives = node.map().backups.all().next().is_some();
+                Ok(if has_archives { NextRun::Within(LAG_EVERY) } else { NextRun::OnTrigger })
+            })
+        })
 }
 
 /// Once a second: begins and ends the database's archives, and tells when its log does not arrive.

@@ -81,15 +81,21 @@ impl BackupNode {
         answer.map_err(|error| format!("{} does not answer: {error}", self.map().name_of(node)))?
     }
 
-    /// Wakes a database that sleeps.
+    /// Wakes a database that sleeps. The time limit begins again whenever the wake moves up in its line.
     async fn until_awake(&self, id: DatabaseId) {
         let is_dormant = || {
             let map = self.map();
             map.databases.get(&id).is_some_and(|database| map.is_dormant(database, quorate_clock::unix_ms()))
         };
-        let until = tokio::time::Instant::now() + FLUSH_LIMIT;
+        let mut until = tokio::time::Instant::now() + FLUSH_LIMIT;
+        let mut position = Some(usize::MAX);
         while is_dormant() && tokio::time::Instant::now() < until {
             self.parts.agent.request_wake(id, WakeCause::Order);
+            let ahead = self.parts.agent.wakes_ahead_of(id);
+            if ahead < position {
+                position = ahead;
+                until = tokio::time::Instant::now() + FLUSH_LIMIT;
+            }
             tokio::time::sleep(WAKE_POLL).await;
         }
     }

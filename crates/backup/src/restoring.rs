@@ -11,16 +11,17 @@ use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, RequestedJobKind, RestoreSpec};
 use quorate_model::disk::Size;
-use quorate_model::{BackupCommand, DatabaseId, Lsn, ReplicaId};
+use quorate_model::{BackupCommand, Command, DatabaseId, Lsn, ReplicaId};
 use quorate_reconfig_agent::agent::Restorer;
 use quorate_reconfig_agent::instance::ArchivedCopy;
+use quorate_tasks::{NextRun, Task, TaskResult, spawn_once_on};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long a restore waits for a store that fails. A proof can be made another time.
@@ -73,7 +74,13 @@ impl Restorer for NodeRestorer {
     ) -> Arc<dyn ArchivedCopy> {
         let progress = Arc::new(Mutex::new("reading the archive".to_owned()));
         let state = CopyState::new(self.0.clone(), order.source, order.branch, Some(order.end), progress);
-        let telling = self.0.urgent.spawn(tell(state.clone(), database, primary));
+        let telling = Task::new("backup.report_restore")
+            .subject(database)
+            .every(TELL_EVERY)
+            .repeat((state.clone(), String::new()), move |(state, told)| {
+                Box::pin(tell(state, told, database, primary))
+            })
+            .spawn_on(&self.0.urgent);
         Arc::new(StoredCopy {
             state,
             runtime: self.0.urgent.clone(),
@@ -83,18 +90,18 @@ impl Restorer for NodeRestorer {
 }
 
 /// Makes the progress the step of the operation.
-async fn tell(state: Arc<CopyState>, database: DatabaseId, primary: ReplicaId) {
-    let mut told = String::new();
-    loop {
-        let trouble = state.store.get().and_then(|store| store.trouble());
-        let text = trouble
-            .map_or_else(|| state.progress.lock().clone(), |why| shortened(&format!("waiting: {why}")));
+async fn tell(state: &CopyState, told: &mut String, database: DatabaseId, primary: ReplicaId) -> TaskResult {
+    let trouble = state.store.get().and_then(|store| store.trouble());
+    let text =
+        trouble.map_or_else(|| state.progress.lock().clone(), |why| shortened(&format!("waiting: {why}")));
+    if text != *told {
         let command = BackupCommand::Progress { database, primary, text: text.clone(), now_ms: unix_ms() };
-        if text != told && state.node.propose(command, None).await.is_ok() {
-            told = text;
+        if let Err(error) = state.node.parts.map.propose(Command::Backup(command)).await {
+            return error.retry_within(TELL_EVERY);
         }
-        sleep(TELL_EVERY).await;
+        *told = text;
     }
+    Ok(NextRun::OnTrigger)
 }
 
 impl StoredCopy {
@@ -116,8 +123,9 @@ impl StoredCopy {
         &self,
         work: impl Future<Output = ArchiveResult<()>> + Send + 'static,
     ) -> Result<(), String> {
-        let result =
-            AbortOnDropHandle::new(self.runtime.spawn(work)).await.map_err(|error| error.to_string())?;
+        let result = AbortOnDropHandle::new(spawn_once_on("backup.restore", &self.runtime, work))
+            .await
+            .map_err(|error| error.to_string())?;
         let is_damaged = result
             .as_ref()
             .map_or_else(ArchiveError::is_unreadable, |()| self.outcome().passed_over.is_some());

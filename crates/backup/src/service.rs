@@ -31,7 +31,7 @@ impl RequestHandler for BackupService {
                 reply.with(Ok(()))
             }
             IncomingBackup::Wake { replica, reply } => {
-                node.replicas.lock().get(&replica).inspect(|kept| kept.wake.notify_one());
+                node.replicas.lock().get(&replica).inspect(|kept| kept.ask_now());
                 reply.with(Ok(()))
             }
             IncomingBackup::Flush { database, reply } => reply.with(primary::flush(node, database).await),

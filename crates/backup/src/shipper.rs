@@ -16,14 +16,20 @@ use quorate_archive::names::moment;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveContents, ArchiveLife, ArchiveNote, ArchiveRecord};
 use quorate_model::{Command, Database, EventKind, Lsn, PartitionMap, Timeline};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
+/// A standby's WAL position is sampled this often: announcing it would cost every commit.
 const TICK: Duration = Duration::from_secs(1);
 /// While a backlog is left, a sample waits for its log, or the primary changes.
 const SOON: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), TICK);
+/// One round sends a limited part of a backlog, but may repeat requests that time out.
+const STUCK_AFTER: Duration = Duration::from_secs(1_800);
 /// The data of a replica that is moved away waits no longer.
 const HANDOVER_LIMIT: Duration = Duration::from_secs(4);
 /// That of a dropped database stays anyway.
@@ -112,20 +118,26 @@ impl Shipper {
         Shipper { node, kept, state: None }
     }
 
-    /// Runs until it is dropped.
-    pub async fn run(&mut self) {
-        let mut is_woken = false;
-        loop {
-            let (began, map) = (Instant::now(), self.node.map());
-            let pause = self.step(&map, is_woken).await;
-            is_woken = tokio::time::timeout_at(began + pause, self.kept.wake.notified()).await.is_ok();
-        }
+    /// The shipper is shared so that it can [finish](Shipper::finish) after its task.
+    pub fn task(shipper: Arc<Mutex<Shipper>>, kept: &KeptReplica) -> TaskFuture {
+        Task::new("backup.archive_wal")
+            .subject(kept.instance.replica())
+            .on_notify("archive", kept.wake.clone())
+            .woken_by("every 1s on a standby")
+            .backoff(BACKOFF)
+            .stuck_after(STUCK_AFTER)
+            .repeat(shipper, |shipper| Box::pin(async move { shipper.lock().await.step().await }))
     }
 
-    /// Returns when the next step is due, from the beginning of this one.
-    async fn step(&mut self, map: &PartitionMap, is_woken: bool) -> Duration {
-        let (node, kept) = (&self.node, &self.kept);
-        let (id, me) = (kept.instance.database(), kept.instance.replica());
+    async fn step(&mut self) -> TaskResult {
+        let began = Instant::now();
+        let again = |interval: Duration| Ok(NextRun::Within(interval.saturating_sub(began.elapsed())));
+        let node = &self.node;
+        let kept = &self.kept;
+        let is_woken = kept.must_ask.swap(false, Ordering::SeqCst);
+        let map = node.map();
+        let id = kept.instance.database();
+        let me = kept.instance.replica();
         let found = map
             .databases
             .get(&id)
@@ -133,38 +145,42 @@ impl Shipper {
             .zip(map.backups.written(id));
         let Some((database, record)) = found else {
             self.state = None;
-            return TICK;
+            return Ok(NextRun::OnTrigger);
         };
         let key = (record.id, database.epoch.data_loss);
         self.state.take_if(|state| state.key != key);
         let state = self.state.get_or_insert_with(|| BranchState::new(key));
         let Some((timeline, flushed)) = flushed_of(kept, database).filter(|_| is_settled(database)) else {
+            state.jobs.tickets.clear();
             // A database without its quorum, or a copy that is being built, takes long.
-            return if state.asked.is_some_and(|at| at.elapsed() < 5 * TICK) { SOON } else { TICK };
+            return again(if state.asked.is_some_and(|at| at.elapsed() < 5 * TICK) { SOON } else { TICK });
         };
         state.enter(kept, database);
-        let (policy, mark) = (map.archive_policy(database), kept.roster.lock().follow(key).mark);
-        state.must_recheck |= state.jobs.collect().await;
-        let offer = mark.and_then(|mark| {
-            state.jobs.offer(
+        let policy = map.archive_policy(database);
+        let mark = kept.roster.lock().follow(key).mark;
+        state.must_recheck |= state.jobs.collect();
+        let due = mark.map(|mark| {
+            state.jobs.due(
                 node,
                 (database, record, &policy),
                 (mark.end, kept.instance.size_bytes()),
                 state.has_duty,
             )
         });
+        let offer =
+            state.jobs.tickets.offer(node.parts.agent.work_queue(), &due.unwrap_or_default(), &kept.wake);
         let is_over = |ms| state.asked.is_none_or(|at| at.elapsed() + SOON > Duration::from_millis(ms));
         let has_work = mark.is_none_or(|mark| mark.end < flushed)
             && (state.has_backlog || is_over(policy.rpo_ms))
             || state.sample.is_some();
-        let is_relabelled = state.has_duty && state.label != Some(ArchiveLabel::of(map, record));
+        let is_relabelled = state.has_duty && state.label != Some(ArchiveLabel::of(&map, record));
         let is_busy =
             offer.is_some() || state.jobs.has_news() || state.works_without_duty() || state.has_failed;
         if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS.max(policy.rpo_ms))) {
-            return TICK;
+            return again(TICK);
         }
         let doing = state.jobs.doing().or(offer.as_ref().map(|offer| offer.name().to_owned()));
-        let Ok(answer) = state.ask(node, kept, database, doing).await else { return 3 * SOON };
+        let Ok(answer) = state.ask(node, kept, database, doing).await else { return again(3 * SOON) };
         let end = flushed.min(answer.quorum_end);
         state.settled.send_modify(|settled| *settled = end.max(*settled));
         if let Some(offer) = offer.filter(|_| answer.has_chore) {
@@ -175,10 +191,14 @@ impl Shipper {
         }
         if !answer.has_duty && !state.works_without_duty() {
             (state.sample, state.has_failed, state.has_backlog) = (None, false, false);
-            return TICK;
+            return again(TICK);
         }
-        state.has_backlog = state.round_and_report(node, kept, record, timeline).await == Some(false);
-        if state.has_backlog || state.sample.is_some() { SOON } else { TICK }
+        let mut tickets = std::mem::take(&mut state.jobs.tickets);
+        let is_caught_up = tickets.during(state.round_and_report(node, kept, record, timeline)).await;
+        state.jobs.tickets = tickets;
+        state.has_backlog = is_caught_up == Ok(false);
+        is_caught_up?;
+        again(if state.has_backlog || state.sample.is_some() { SOON } else { TICK })
     }
 
     /// The replica is moved away or its database is dropped. Its data may be the only one with the end of the log.
@@ -241,7 +261,7 @@ impl Shipper {
         let end = flushed.min(answer.quorum_end);
         state.settled.send_modify(|settled| *settled = end.max(*settled));
         if answer.mark.is_none_or(|mark| mark.end < end) {
-            while !state.round_and_report(&self.node, &self.kept, record, timeline).await? {}
+            while !state.round_and_report(&self.node, &self.kept, record, timeline).await.ok()? {}
         }
         Some(())
     }
@@ -275,11 +295,12 @@ impl Shipper {
         self.state.take_if(|state| state.key != key);
         let state = self.state.get_or_insert_with(|| BranchState::new(key));
         state.settled.send_replace(end);
+        let mut backoff = BACKOFF;
         loop {
             match state.round(node, kept, record, timeline).await {
                 Ok((_, false)) => {}
                 Ok(_) if tell_of_end(node, kept, key, drop_ms).await.is_some() => return Some(()),
-                _ => tokio::time::sleep(TICK).await,
+                _ => backoff.wait().await,
             }
             node.map().backups.get(record.id).filter(is_awaited)?;
         }
@@ -325,17 +346,18 @@ impl BranchState {
         (self.asked, self.has_duty, self.sample) =
             (Some(began), answer.has_duty, self.sample.or(answer.sample));
         self.jobs.mark_told();
+        kept.upkeep.notify_one();
         Ok(answer)
     }
 
-    /// Whether it has caught up. `None` after a failure.
+    /// Whether it has caught up.
     async fn round_and_report(
         &mut self,
         node: &BackupNode,
         kept: &KeptReplica,
         record: &ArchiveRecord,
         timeline: Timeline,
-    ) -> Option<bool> {
+    ) -> Result<bool, String> {
         let sample = self.sample;
         let result = self.round(node, kept, record, timeline).await;
         let proved_ms = sample.filter(|_| result.is_ok() && self.sample.is_none()).map(|(at_ms, _)| at_ms);
@@ -359,7 +381,8 @@ impl BranchState {
         let report = ReportRound { branch: self.key, outcome, proved_ms };
         // The next question carries the mark too.
         let _ = node.ask_primary(record.id.database, report, QUICK).await;
-        result.ok().map(|(_, is_caught_up)| is_caught_up)
+        kept.upkeep.notify_one();
+        result.map(|(_, is_caught_up)| is_caught_up).map_err(|error| shortened(&error.to_string()))
     }
 
     /// Sends what is settled. Also returns whether that was all.

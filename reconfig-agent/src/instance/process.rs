@@ -106,7 +106,7 @@ impl Drop for QuitOnDrop {
 
 impl Instance {
     /// Whether statements should succeed. If not, the replica's report says why, and their errors are no task's failure.
-    pub(crate) fn accepts_sql(&self) -> bool {
+    pub fn accepts_sql(&self) -> bool {
         let is_running = matches!(*self.inner.process.borrow(), PostmasterState::Running { .. });
         is_running && !self.inner.without_sql.is_active() && self.inner.refusal.lock().is_none()
     }

@@ -17,6 +17,7 @@ use manifest::{BaseManifest, PackUse};
 use packer::{FullPack, Packer};
 use parking_lot::Mutex;
 use quorate_model::{Lsn, Timeline};
+use quorate_tasks::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use uuid::Uuid;
 pub const BACKUP_LIMIT: Duration = Duration::from_secs(24 * 3600);
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 const UPLOADS_AT_ONCE: usize = 2;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(2));
 /// An older pack is not shared, so that a bucket's lifecycle rule can be set to spare every pack in use.
 const MAX_SHARED_AGE: TimeDelta = TimeDelta::days(28);
 
@@ -158,11 +159,10 @@ async fn repeated<T, F: Future<Output = ArchiveResult<T>>>(
     request: impl Fn() -> F,
 ) -> ArchiveResult<T> {
     let began = tokio::time::Instant::now();
+    let mut backoff = STORE_BACKOFF;
     loop {
         match request().await {
-            Err(ArchiveError::Store { .. }) if began.elapsed() < patience => {
-                tokio::time::sleep(RETRY_PAUSE).await
-            }
+            Err(ArchiveError::Store { .. }) if began.elapsed() < patience => backoff.wait().await,
             result => return result,
         }
     }

@@ -80,7 +80,7 @@ fn fetch(
     let get = move |extent: LogExtent| {
         let (branch, name) = (branch.clone(), extent.object.name);
         // A task, so that it goes on while the reader is not asked.
-        let task = tokio::spawn(async move { branch.get(&name).await });
+        let task = quorate_tasks::spawn_once("archive.read_ahead", async move { branch.get(&name).await });
         async move { (extent, joined(task).await) }
     };
     futures::stream::iter(catalogue.extents(&range).to_vec()).map(get).buffered(ahead as usize).boxed()

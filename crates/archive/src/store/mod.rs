@@ -131,6 +131,7 @@ impl ArchiveStore {
         read: impl Fn() -> F,
     ) -> ArchiveResult<T> {
         let began = tokio::time::Instant::now();
+        let mut backoff = quorate_tasks::Backoff::new(REREAD_PAUSE, 2 * REREAD_PAUSE);
         loop {
             let result = read().await;
             let trouble =
@@ -139,7 +140,7 @@ impl ArchiveStore {
             if trouble.is_none() {
                 return result;
             }
-            tokio::time::sleep(REREAD_PAUSE).await;
+            backoff.wait().await;
         }
     }
 

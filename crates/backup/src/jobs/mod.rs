@@ -3,24 +3,29 @@
 mod base;
 mod proof;
 mod survey;
+mod tickets;
 
 use crate::context::{BackupNode, KeptReplica, shortened};
 use crate::{metrics, schedule};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::backups::settings::ArchivePolicy;
 use quorate_model::backups::{ArchiveNote, ArchiveRecord, RequestedJobKind};
 use quorate_model::{Database, EventKind, Lsn};
+use quorate_tasks::{Backoff, NextRun, Task, WorkKind};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tickets::{JobOffer, JobTickets};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// After a failure; it doubles. Meanwhile the other standby may try.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
+/// The rest after an attempt, which grows with each failure. Meanwhile the other standby may try.
+const REST: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(3_600));
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// The check of one large table, and the listing of a large archive, report no progress.
+const STUCK_AFTER: Duration = Duration::from_secs(4 * 3_600);
 /// The store is listed at least this often, and retention runs at least this often.
 const SURVEY_EVERY: Duration = Duration::from_secs(3_600);
 const PRUNE_EVERY: Duration = Duration::from_secs(86_400);
@@ -37,28 +42,25 @@ pub enum SurveyReason {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JobKind {
+pub enum BackupJobKind {
     RequestedJob(RequestedJobKind),
     Survey { reason: SurveyReason, prunes: bool },
 }
 
-/// A job that is due, with this node's turn for it.
-pub struct JobOffer(JobKind, OwnedSemaphorePermit);
-
-impl JobKind {
+impl BackupJobKind {
     /// Its pause, and the label of its metric.
     fn index(self) -> (usize, &'static str) {
         match self {
-            JobKind::RequestedJob(RequestedJobKind::Base) => (0, "base"),
-            JobKind::RequestedJob(RequestedJobKind::Proof) => (1, "proof"),
-            JobKind::Survey { .. } => (2, "survey"),
+            BackupJobKind::RequestedJob(RequestedJobKind::Base) => (0, "base"),
+            BackupJobKind::RequestedJob(RequestedJobKind::Proof) => (1, "proof"),
+            BackupJobKind::Survey { .. } => (2, "survey"),
         }
     }
 }
 
-impl JobOffer {
+impl JobOffer<BackupJobKind> {
     pub fn name(&self) -> &'static str {
-        ["base backup", "proof", "survey"][self.0.index().0]
+        ["base backup", "proof", "survey"][self.job.index().0]
     }
 }
 
@@ -74,9 +76,9 @@ struct JobRun {
 }
 
 struct RunningChore {
-    kind: JobKind,
+    kind: BackupJobKind,
     /// True if the archiver should list the store again.
-    task: JoinHandle<Result<bool, String>>,
+    result: oneshot::Receiver<Result<bool, String>>,
     progress: Arc<Mutex<String>>,
     _stop: DropGuard,
 }
@@ -85,6 +87,7 @@ struct RunningChore {
 #[derive(Default)]
 pub struct Jobs {
     running: Option<RunningChore>,
+    pub tickets: JobTickets,
     /// The primary's node has yet to hear that one has ended.
     has_ended: bool,
     /// For each kind: the failures in a row, and when the last attempt ended.
@@ -102,7 +105,8 @@ impl Jobs {
         self.survey = self.survey.max(Some((reason, Instant::now() + wait)));
         // A proof may take hours, and a gap lasts until it is surveyed.
         let is_in_the_way = |running: &mut RunningChore| {
-            reason == SurveyReason::Gap && running.kind == JobKind::RequestedJob(RequestedJobKind::Proof)
+            reason == SurveyReason::Gap
+                && running.kind == BackupJobKind::RequestedJob(RequestedJobKind::Proof)
         };
         self.has_ended |= self.running.take_if(is_in_the_way).is_some();
     }
@@ -120,47 +124,49 @@ impl Jobs {
     }
 
     /// Takes the result of a job that has ended. True if the archiver should list the store again.
-    pub async fn collect(&mut self) -> bool {
-        let Some(RunningChore { kind, task, .. }) =
-            self.running.take_if(|running| running.task.is_finished())
-        else {
-            return false;
+    pub fn collect(&mut self) -> bool {
+        let Some(running) = &mut self.running else { return false };
+        let result = match running.result.try_recv() {
+            Ok(result) => result,
+            Err(oneshot::error::TryRecvError::Empty) => return false,
+            Err(oneshot::error::TryRecvError::Closed) => Err("the job panicked".to_owned()),
         };
-        let (result, (index, work)) =
-            (task.await.unwrap_or_else(|error| Err(error.to_string())), kind.index());
+        let kind = running.kind;
+        self.running = None;
+        let (index, work) = kind.index();
         let failures = self.attempts[index].map_or(0, |(failures, _)| failures);
         self.attempts[index] = Some((if result.is_ok() { 0 } else { failures + 1 }, Instant::now()));
         self.has_ended = true;
         if let Err(error) = &result {
             tracing::warn!(work, error, "an archive's work failed, and is tried again later");
             metrics::count_failure(work);
-            if let JobKind::Survey { reason, .. } = kind {
+            if let BackupJobKind::Survey { reason, .. } = kind {
                 self.want_survey(reason);
             }
         }
         result.unwrap_or(false)
     }
 
-    fn has_rested(&self, kind: JobKind) -> bool {
-        self.attempts[kind.index().0].is_none_or(|(failures, at)| {
-            at.elapsed() >= FIRST_PAUSE.saturating_mul(1 << failures.min(16)).min(LONGEST_PAUSE)
-        })
+    fn has_rested(&self, kind: BackupJobKind) -> bool {
+        self.attempts[kind.index().0]
+            .is_none_or(|(failures, at)| at.elapsed() >= REST.delay_after(failures + 1))
     }
 
+    /// The jobs to begin, the most urgent first.
     /// `end` is how far the log is archived, and `size_bytes` the size of the data.
-    pub fn offer(
+    pub fn due(
         &mut self,
         node: &BackupNode,
         about @ (database, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
         (end, size_bytes): (Lsn, u64),
         has_duty: bool,
-    ) -> Option<JobOffer> {
+    ) -> Vec<(BackupJobKind, WorkKind)> {
         // The pauses have grown while the store was away.
         if std::mem::replace(&mut self.was_failing, record.is_failing) && !record.is_failing {
             self.attempts = Default::default();
         }
         if self.running.is_some() {
-            return None;
+            return Vec::new();
         }
         let period = |longest: Duration| longest.min(Duration::from_millis(policy.keep_ms / 4));
         let (surveyed, pruned) = *self.routine.get_or_insert((Instant::now(), None));
@@ -170,69 +176,99 @@ impl Jobs {
             || pruned.is_none() && node.map().is_in_routine(database);
         let routine = (has_duty && is_due).then_some((SurveyReason::Doubt, prunes));
         let wanted = self.survey.filter(|(_, at)| *at <= Instant::now()).map(|(reason, _)| (reason, false));
-        let survey = wanted.or(routine).map(|(reason, prunes)| JobKind::Survey { reason, prunes });
+        let survey = wanted.or(routine).map(|(reason, prunes)| BackupJobKind::Survey { reason, prunes });
         let requested = [RequestedJobKind::Base, RequestedJobKind::Proof].into_iter().filter(|kind| {
             schedule::is_due(*kind, about, (end, size_bytes), unix_ms())
-                && (record.is_asked_for(*kind) || self.has_rested(JobKind::RequestedJob(*kind)))
+                && (record.is_asked_for(*kind) || self.has_rested(BackupJobKind::RequestedJob(*kind)))
         });
         let is_gap = matches!(wanted, Some((SurveyReason::Gap, _)));
-        let mut due = survey
+        let due = survey
             .filter(|kind| is_gap || self.has_rested(*kind))
             .into_iter()
-            .chain(requested.map(JobKind::RequestedJob));
+            .chain(requested.map(BackupJobKind::RequestedJob));
         let has_base = record.contents_of(database).is_some_and(|contents| contents.base.is_some());
-        let base_turns = if has_base && !schedule::is_base_damaged(record) {
-            &node.base_turn
-        } else {
-            &node.first_base_turns
+        let work_of = |kind| match kind {
+            BackupJobKind::Survey { .. } => WorkKind::Survey,
+            BackupJobKind::RequestedJob(RequestedJobKind::Proof) => WorkKind::Proof,
+            BackupJobKind::RequestedJob(RequestedJobKind::Base)
+                if has_base && !schedule::is_base_damaged(record) =>
+            {
+                WorkKind::Backup
+            }
+            BackupJobKind::RequestedJob(RequestedJobKind::Base) => WorkKind::FirstBackup,
         };
-        due.find_map(|kind| {
-            let turns = [base_turns, &node.proof_turn, &node.survey_turns][kind.index().0];
-            Some(JobOffer(kind, turns.clone().try_acquire_owned().ok()?))
-        })
+        due.map(|kind| (kind, work_of(kind))).collect()
     }
 
     pub fn begin(
         &mut self,
-        offer: JobOffer,
+        offer: JobOffer<BackupJobKind>,
         (node, kept): (&Arc<BackupNode>, &Arc<KeptReplica>),
         record: &ArchiveRecord,
         data_loss: u64,
         settled: watch::Receiver<Lsn>,
     ) {
-        let (progress, stop) = (Arc::new(Mutex::new(offer.name().to_owned())), node.stop.child_token());
-        let JobOffer(kind, turn) = offer;
-        if let JobKind::Survey { prunes, .. } = kind {
+        let progress = Arc::new(Mutex::new(offer.name().to_owned()));
+        let stop = node.stop.child_token();
+        let JobOffer { job: kind, place } = offer;
+        if let BackupJobKind::Survey { prunes, .. } = kind {
             let (now, pruned) = (Instant::now(), self.routine.and_then(|(_, pruned)| pruned));
             // Doubts must not put retention off.
             if self.survey.take_if(|(_, at)| *at <= now).is_none() {
                 self.routine = Some((now, prunes.then_some(now).or(pruned)));
             }
         }
-        let (node, kept, record) = (node.clone(), kept.clone(), record.clone());
-        let runtime = node.patient.clone();
-        let run =
-            JobRun { node, kept, record, data_loss, settled, progress: progress.clone(), stop: stop.clone() };
-        let task = runtime.spawn(async move {
-            let result = run.carry_out(kind).await;
-            drop(turn);
-            result
-        });
-        self.running = Some(RunningChore { kind, task, progress, _stop: stop.drop_guard() });
+        let run = JobRun {
+            node: node.clone(),
+            kept: kept.clone(),
+            record: record.clone(),
+            data_loss,
+            settled,
+            progress: progress.clone(),
+            stop: stop.clone(),
+        };
+        let (send_result, result) = oneshot::channel();
+        let job = async move {
+            let _ = send_result.send(run.reporting_progress(kind).await);
+            drop(place);
+        };
+        // The task makes one attempt. The next one goes through the queue again, perhaps on the other standby.
+        Task::new(["backup.base", "backup.proof", "backup.survey"][kind.index().0])
+            .subject(kept.instance.replica())
+            .woken_by("work queue")
+            .stuck_after(STUCK_AFTER)
+            .repeat(Some(job.boxed()), |job| {
+                Box::pin(futures::future::OptionFuture::from(job.take()).map(|_| Ok(NextRun::Never)))
+            })
+            .spawn_on(&node.patient);
+        self.running = Some(RunningChore { kind, result, progress, _stop: stop.drop_guard() });
     }
 }
 
 impl JobRun {
+    async fn reporting_progress(&self, kind: BackupJobKind) -> Result<bool, String> {
+        let mut job = std::pin::pin!(self.carry_out(kind));
+        loop {
+            let before = self.progress.lock().clone();
+            if let Ok(result) = timeout(PROGRESS_EVERY, &mut job).await {
+                return result;
+            }
+            if *self.progress.lock() != before {
+                quorate_tasks::progress();
+            }
+        }
+    }
+
     /// One that is stopped leaves no note, so another standby takes it up.
-    async fn carry_out(&self, kind: JobKind) -> Result<bool, String> {
+    async fn carry_out(&self, kind: BackupJobKind) -> Result<bool, String> {
         let (kind, result) = match kind {
-            JobKind::Survey { reason, prunes } => {
+            BackupJobKind::Survey { reason, prunes } => {
                 return self.stop.run_until_cancelled(self.survey(reason, prunes)).await.unwrap_or(Ok(false));
             }
-            JobKind::RequestedJob(kind @ RequestedJobKind::Base) => {
+            BackupJobKind::RequestedJob(kind @ RequestedJobKind::Base) => {
                 (kind, self.stop.run_until_cancelled(self.take_base()).await.flatten())
             }
-            JobKind::RequestedJob(kind @ RequestedJobKind::Proof) => (kind, self.prove().await),
+            BackupJobKind::RequestedJob(kind @ RequestedJobKind::Proof) => (kind, self.prove().await),
         };
         let Some(result) = result else { return Ok(false) };
         let here = self.node.map().name_of(self.node.parts.peers.me());

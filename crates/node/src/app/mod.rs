@@ -371,7 +371,7 @@ impl App {
             backups: backups.clone(),
             geo: self.operator.geo.clone(),
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(sleeper.run()));
+        sleeper.task(&stop).spawn();
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
             agent,

@@ -6,28 +6,32 @@
 mod idle;
 
 use idle::{IdleBook, IdleSpell};
+use parking_lot::Mutex;
 use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
-use quorate_model::sleep::SleepOffer;
+use quorate_model::settings::SLEEP_AFTER;
+use quorate_model::sleep::{SLEEP_DUE, SleepOffer};
 use quorate_model::{Command, DatabaseId, GateReport, Lsn};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
+use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, WorkKind, spawn_once};
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
+/// Gates only count their uses, so the counts are sampled this often while a database here may sleep.
 const TICK: Duration = Duration::from_millis(250);
 /// A smaller database writes all its buffers in a moment.
 const CHECKPOINT_BYTES: u64 = 64 << 20;
-const AT_ONCE: usize = 8;
-/// After an obstacle. It doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(16);
+/// Between two preparations in one idle period.
+const PREPARE_AGAIN: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(16));
+/// A preparation may wait for a checkpoint.
+const STUCK_AFTER: Duration = Duration::from_secs(600);
 
 pub struct Sleeper {
     pub map: MapHandle,
@@ -39,62 +43,109 @@ pub struct Sleeper {
     pub geo: quorate_geo::Geo,
 }
 
-/// The attempts to prepare one database.
-struct SleepAttempts {
+/// The databases that are due to sleep, each with its idle period.
+type DueDatabases = Arc<Mutex<BTreeMap<DatabaseId, IdleSpell>>>;
+
+struct IdleWatch {
+    sleeper: Arc<Sleeper>,
+    began: Instant,
+    book: IdleBook,
+    due: DueDatabases,
+    preparations: KeyedTasks<DatabaseId>,
+}
+
+/// Prepares one database, again and again while its idle period lasts.
+struct Preparation {
+    sleeper: Arc<Sleeper>,
+    database: DatabaseId,
     spell: IdleSpell,
-    pause: Duration,
-    /// `None` while one runs.
-    next: Option<Instant>,
+    due: DueDatabases,
+    backoff: Backoff,
+}
+
+impl IdleWatch {
+    fn look(&mut self) -> NextRun {
+        let IdleWatch { sleeper, began, book, due, preparations } = self;
+        let map = sleeper.map.last_known();
+        let now_ms = began.elapsed().as_millis() as u64;
+        let idle = |gate: Arc<Gate>| {
+            let GateReport::Open(epoch) = gate.report() else { return None };
+            Some((gate.database(), epoch.term(), gate.uses()?))
+        };
+        book.observe(sleeper.gates.all().into_iter().filter_map(idle), now_ms);
+        let with_spell = |id: DatabaseId| Some((id, *book.0.get(&id)?));
+        let now_due =
+            BTreeMap::from_iter(book.due(&map, now_ms, unix_ms()).into_iter().filter_map(with_spell));
+        let before = std::mem::replace(&mut *due.lock(), now_due.clone());
+        for (id, _) in before.into_iter().filter(|(id, spell)| now_due.get(id) != Some(spell)) {
+            preparations.cancel(&id);
+            sleeper.agent.set_sleep_readiness(id, SleepReadiness::NotDue);
+        }
+        for (database, spell) in now_due {
+            preparations.ensure(database, |_| {
+                let backoff = PREPARE_AGAIN.seeded(database);
+                let preparation =
+                    Preparation { sleeper: sleeper.clone(), database, spell, due: due.clone(), backoff };
+                Task::new("sleep.prepare")
+                    .subject(database)
+                    .woken_by("idleness")
+                    .stuck_after(STUCK_AFTER)
+                    .repeat(preparation, |preparation| Box::pin(preparation.run()))
+            });
+        }
+        let me = sleeper.peers.me();
+        let may_sleep = map.databases.on_node(me).any(|database| {
+            database.primary_node() == Some(me)
+                && (map.limit_setting(database, &SLEEP_AFTER).is_some()
+                    || map.database_value(database.id, &SLEEP_DUE).is_some())
+        });
+        if may_sleep { NextRun::Within(TICK) } else { NextRun::OnTrigger }
+    }
+}
+
+impl Preparation {
+    /// What keeps the database awake is no failure: its primary's report names it.
+    async fn run(&mut self) -> TaskResult {
+        let id = self.database;
+        let sleeper = self.sleeper.clone();
+        let place = sleeper.agent.work_queue().enter(WorkKind::Sleep).await;
+        if !sleeper.map.last_known().databases.get(&id).is_some_and(|database| database.is_stable()) {
+            return Ok(NextRun::Within(TICK));
+        }
+        // A client that returns ends this task, but must not interrupt a checkpoint or a change of roles.
+        let prepared = spawn_once("sleep.prepare_once", async move {
+            let _place = place;
+            sleeper.prepare(id).await
+        });
+        let readiness = match prepared.await? {
+            Ok(offer) => SleepReadiness::Ready { term: self.spell.term, uses: self.spell.uses, offer },
+            Err(obstacle) => SleepReadiness::KeptAwake(obstacle),
+        };
+        // The lock keeps this result from overwriting the end of the idle period.
+        let due = self.due.lock();
+        if due.get(&id) == Some(&self.spell) {
+            self.sleeper.agent.set_sleep_readiness(id, readiness);
+        }
+        Ok(NextRun::Within(self.backoff.next_delay()))
+    }
 }
 
 impl Sleeper {
-    /// Runs until it is dropped.
-    pub async fn run(self) {
-        let (this, began, mut book) = (Arc::new(self), Instant::now(), IdleBook::default());
-        let (mut attempts, mut running) = (BTreeMap::<DatabaseId, SleepAttempts>::new(), JoinSet::new());
-        loop {
-            tokio::select! {
-                () = sleep(TICK) => {}
-                Some(Ok((id, spell, readiness))) = running.join_next() => {
-                    if let Some(of) = attempts.get_mut(&id).filter(|of| of.spell == spell) {
-                        this.agent.set_sleep_readiness(id, readiness);
-                        (of.next, of.pause) = (Some(Instant::now() + of.pause), LONGEST_PAUSE.min(2 * of.pause));
-                    }
-                }
-            }
-            let (map, now_ms) = (this.map.last_known(), began.elapsed().as_millis() as u64);
-            let idle = |gate: Arc<Gate>| {
-                let GateReport::Open(epoch) = gate.report() else { return None };
-                Some((gate.database(), epoch.term(), gate.uses()?))
-            };
-            book.observe(this.gates.all().into_iter().filter_map(idle), now_ms);
-            let due = book.due(&map, now_ms, unix_ms());
-            attempts.retain(|id, of| {
-                let is_current = due.contains(id) && book.0.get(id) == Some(&of.spell);
-                if !is_current {
-                    this.agent.set_sleep_readiness(*id, SleepReadiness::NotDue);
-                }
-                is_current
-            });
-            for (id, spell) in due.into_iter().filter_map(|id| Some((id, *book.0.get(&id)?))) {
-                let of = attempts.entry(id).or_insert(SleepAttempts {
-                    spell,
-                    pause: FIRST_PAUSE,
-                    next: Some(Instant::now()),
-                });
-                let is_stable = map.databases.get(&id).is_some_and(|database| database.is_stable());
-                if is_stable
-                    && running.len() < AT_ONCE
-                    && of.next.take_if(|at| *at <= Instant::now()).is_some()
-                {
-                    let (this, IdleSpell { term, uses, .. }) = (this.clone(), spell);
-                    running.spawn(async move {
-                        let ready = |offer| SleepReadiness::Ready { term, uses, offer };
-                        (id, spell, this.prepare(id).await.map_or_else(SleepReadiness::KeptAwake, ready))
-                    });
-                }
-            }
-        }
+    pub fn task(self, stop: &CancellationToken) -> TaskFuture {
+        let maps = self.map.watch();
+        let watch = IdleWatch {
+            sleeper: Arc::new(self),
+            began: Instant::now(),
+            book: IdleBook::default(),
+            due: Arc::default(),
+            preparations: KeyedTasks::default(),
+        };
+        Task::new("sleep.find_idle")
+            .on_change("map", maps)
+            .woken_by("every 250ms while a primary may sleep")
+            .min_pause(TICK)
+            .until(stop)
+            .repeat(watch, |watch| Box::pin(async move { Ok(watch.look()) }))
     }
 
     /// The error is what keeps the database awake.
