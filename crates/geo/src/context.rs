@@ -20,11 +20,8 @@ use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OnceCell, Semaphore};
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;
-
-/// Replicas that one node seeds at once.
-const SEEDS_AT_ONCE: usize = 2;
 
 pub type ObserveFleet = Box<dyn Fn(Arc<PartitionMap>) -> BoxFuture<'static, Observations> + Send + Sync>;
 
@@ -45,7 +42,6 @@ pub struct GeoNode {
     pub parts: GeoParts,
     /// That of archives, so that WAL delays neither commits nor the control plane.
     pub runtime: Handle,
-    pub seed_turns: Semaphore,
     pub sent: Mutex<BTreeMap<DatabaseId, Arc<SentDatabase>>>,
     /// By the record's epoch too, because a replica follows anew after a time as the owner's.
     pub following: Mutex<BTreeMap<(ReplicaId, Epoch), Arc<FollowingReplica>>>,
@@ -76,7 +72,7 @@ pub fn monotonic_ms() -> u64 {
 impl GeoNode {
     pub fn new(link: Arc<RegionLink>, parts: GeoParts) -> GeoNode {
         let ([(_, runtime), _], (sent, following, ids)) = (parts.backups.runtimes(), Default::default());
-        GeoNode { link, parts, runtime, seed_turns: Semaphore::new(SEEDS_AT_ONCE), sent, following, ids }
+        GeoNode { link, parts, runtime, sent, following, ids }
     }
 
     pub fn map(&self) -> Arc<PartitionMap> {

@@ -240,7 +240,7 @@ impl RegionSeeder for ArchiveSeeder {
                     let trouble = state.wal.lock().trouble.take();
                     *state.wal.lock() = Default::default();
                     state.wal.lock().trouble = trouble;
-                    let result = lay_out(&remote, &state, &data, &progress).await;
+                    let result = lay_out(&remote, &instance, &state, &data, &progress).await;
                     state.wal.lock().trouble = result.as_ref().err().and_then(SeedFailure::trouble);
                     match result {
                         Ok(()) => return Ok(()),
@@ -286,6 +286,7 @@ impl SeedFailure {
 
 async fn lay_out(
     remote: &RemoteDatabase,
+    instance: &Instance,
     state: &FollowingReplica,
     data: &Path,
     progress: &watch::Sender<CopyProgress>,
@@ -297,7 +298,7 @@ async fn lay_out(
     };
     let branch = open.ok_or(SeedFailure::NoBase)?.branch;
     state.wal.lock().trouble = None;
-    let _turn = remote.node.seed_turns.acquire().await;
+    let _place = remote.node.parts.agent.place_for_seed(instance.replica()).await;
     let catalogue = branch.catalogue_for(&RestoreTarget::Latest).await?;
     // No gap follows it.
     let end = catalogue.runs.last().and_then(|run| run.bases.iter().map(|base| base.end).max());

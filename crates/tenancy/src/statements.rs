@@ -27,7 +27,7 @@ use tokio_postgres::error::SqlState;
 /// As long as PostgreSQL waits for the other sessions of a database.
 const SESSIONS_WAIT: Duration = Duration::from_secs(5);
 const SESSIONS_PAUSE: Duration = Duration::from_millis(100);
-/// Longer than the limit of a creation.
+/// After each such time, the wait for an operation ends if the map has no leader.
 const OPERATION_WAIT: Duration = Duration::from_secs(20 * 60);
 
 /// One statement of one session.
@@ -217,11 +217,18 @@ impl StatementRun<'_> {
         let is_over = |map: &std::sync::Arc<PartitionMap>| {
             map.last_id >= id.0 && map.operations.get(&id).is_none_or(|operation| operation.state.is_over())
         };
-        match timeout(OPERATION_WAIT, watch.wait_for(is_over)).await {
-            Ok(Ok(map)) => Ok(map.operations.get(&id).map(|operation| operation.state.clone())),
-            _ => Err(SqlError::unknown_outcome(format!("operation {id} has not ended"))
-                .hint("It may still succeed.")),
+        loop {
+            match timeout(OPERATION_WAIT, watch.wait_for(is_over)).await {
+                Ok(Ok(map)) => return Ok(map.operations.get(&id).map(|operation| operation.state.clone())),
+                Ok(Err(_)) => break,
+                Err(_) => {}
+            }
+            // A leader ends the operation unless it advances or waits in a work queue.
+            if self.tenancy.parts.map.read_barrier().await.is_err() {
+                break;
+            }
         }
+        Err(SqlError::unknown_outcome(format!("operation {id} has not ended")).hint("It may still succeed."))
     }
 
     async fn operate(
