@@ -154,3 +154,16 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertname="QuorateGeoCopiesMissing",alertstate="firing"})', eval_time: 29m }
       - { expr: 'count(ALERTS{alertname="QuorateGeoCopiesMissing",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_tasks{job="q",task="a",state="retrying"}', values: 1x61 }
+      - { series: 'quorate_tasks{job="q",task="b",state="stuck"}', values: _x30 1x31 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateTaskUnhealthy",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateTaskUnhealthy",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_fault_exit_seconds{job="q"}', values: 0x50 3000x10 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateDaemonRestarted",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateDaemonRestarted",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }

@@ -164,3 +164,16 @@ groups:
         annotations:
           summary: "An archive's {{ $labels.work }} has failed"
           action: "SHOW BACKUPS"
+      - alert: QuorateTaskUnhealthy
+        expr: quorate_tasks{state=~"failing|stuck|panicked"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The task {{ $labels.task }} on {{ $labels.instance }} has the state {{ $labels.state }}"
+          action: "SHOW TASKS"
+      - alert: QuorateDaemonRestarted
+        expr: time() - (quorate_fault_exit_seconds > 0) < 900
+        labels: { severity: warning }
+        annotations:
+          summary: "The daemon on {{ $labels.instance }} has ended itself because of a fault"
+          action: "quorate status"

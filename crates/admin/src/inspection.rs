@@ -1,6 +1,7 @@
 //! What operators can ask a node about itself, through any other. Since 0.7. No answer needs a majority.
 
-use quorate_model::{DatabaseId, NodeId, ReplicaId};
+use crate::tasks::NodeTasks;
+use quorate_model::{DatabaseId, Extensible, NodeId, ReplicaId};
 use quorate_proxy::{SessionCounts, TrafficByDatabase};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,9 @@ pub enum Inspection {
     UnloggedTables(ReplicaId),
     /// Since 0.10.
     StuckSyncs,
+    Tasks {
+        only_problems: bool,
+    },
 }
 
 #[async_trait::async_trait]
@@ -49,8 +53,11 @@ impl Inspection {
             | Inspection::Activity
             | Inspection::Pauses
             | Inspection::StuckSyncs
+            | Inspection::Tasks { only_problems: true }
             | Inspection::Arrivals { .. } => Duration::from_secs(1),
-            Inspection::Log { .. } | Inspection::UnloggedTables(_) => Duration::from_secs(3),
+            Inspection::Log { .. }
+            | Inspection::Tasks { only_problems: false }
+            | Inspection::UnloggedTables(_) => Duration::from_secs(3),
             Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
         }
     }
@@ -71,6 +78,7 @@ pub enum Inspected {
     UnloggedTables(Option<String>),
     /// The databases that do not follow their servers' roles, each with the reason.
     StuckSyncs(BTreeMap<DatabaseId, String>),
+    Tasks(Extensible<NodeTasks>),
 }
 
 /// One node's part of a database's last hour. Periods are counted from 1970, and those without activity are left out.

@@ -33,6 +33,7 @@ pub mod secrets;
 pub mod statement;
 pub mod statements;
 mod survey;
+pub mod tasks;
 pub mod timestamp;
 pub mod unlogged;
 mod wake;

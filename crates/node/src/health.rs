@@ -11,10 +11,13 @@ use crate::reachability::Reachability;
 use quorate_admin::disk_problem;
 use quorate_admin::problems::{Problem, ProblemSubject};
 use quorate_model::DiskReport;
+use quorate_tasks::{NextRun, Task, TaskFuture};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// The time since a majority last confirmed this node's partition map. It is asked every second.
 const MAP_CONFIRMED: &str = "quorate_map_confirmed_seconds";
@@ -92,38 +95,81 @@ fn decide_readiness(unconfirmed: Duration, reachability: &Reachability) -> Readi
     Readiness::Serving
 }
 
-/// Tells what a starting node waits for, until it is dropped.
+/// Tells what a starting node waits for.
+pub fn start_task(
+    context: Arc<dyn AdminContext>,
+    readiness: watch::Sender<Readiness>,
+    stop: &CancellationToken,
+) -> TaskFuture {
+    Task::new("node.explain_start").first_run_after(CHECK_INTERVAL).every(CHECK_INTERVAL).until(stop).repeat(
+        (context, readiness),
+        |(context, readiness)| {
+            Box::pin(async move {
+                explain_start(&**context, readiness).await;
+                Ok(NextRun::OnTrigger)
+            })
+        },
+    )
+}
+
+/// Updates the readiness. Call it just after the map was read.
+pub fn task(
+    context: Arc<dyn AdminContext>,
+    readiness: watch::Sender<Readiness>,
+    stop: &CancellationToken,
+) -> TaskFuture {
+    readiness.send_replace(Readiness::Serving);
+    Task::new("node.check_readiness").every(CHECK_INTERVAL).until(stop).repeat(
+        (context, readiness, Instant::now()),
+        |(context, readiness, confirmed)| {
+            Box::pin(async move { Ok(NextRun::Within(check(&**context, readiness, confirmed).await)) })
+        },
+    )
+}
+
+#[deprecated(note = "use `start_task`")]
 pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        publish(readiness, Readiness::Starting(context.reachability().await.shortfall()));
+        sleep(CHECK_INTERVAL).await;
+        explain_start(context, readiness).await;
     }
 }
 
-/// Updates the readiness until it is dropped. Call it just after the map was read.
+#[deprecated(note = "use `task`")]
 pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
     let mut confirmed = Instant::now();
     readiness.send_replace(Readiness::Serving);
-    let mut ticks = interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
-        let asked = Instant::now();
-        if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
-            confirmed = asked;
-        }
-        let unconfirmed = confirmed.elapsed();
-        metrics::gauge!(MAP_CONFIRMED).set(unconfirmed.as_secs_f64());
-        let leads = confirmed == asked && context.raft_role(context.node()) == "leader";
-        metrics::gauge!(MAP_LEADER).set(u32::from(leads));
-        let reachability =
-            if unconfirmed < CUT_OFF_AFTER { Reachability::default() } else { context.reachability().await };
-        let now = match decide_readiness(unconfirmed, &reachability) {
-            Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
-            now => now,
-        };
-        publish(readiness, now);
+        sleep(check(context, readiness, &mut confirmed).await).await;
     }
+}
+
+async fn explain_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) {
+    publish(readiness, Readiness::Starting(context.reachability().await.shortfall()));
+}
+
+/// Returns the time until the next check.
+async fn check(
+    context: &dyn AdminContext,
+    readiness: &watch::Sender<Readiness>,
+    confirmed: &mut Instant,
+) -> Duration {
+    let asked = Instant::now();
+    if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
+        *confirmed = asked;
+    }
+    let unconfirmed = confirmed.elapsed();
+    metrics::gauge!(MAP_CONFIRMED).set(unconfirmed.as_secs_f64());
+    let leads = *confirmed == asked && context.raft_role(context.node()) == "leader";
+    metrics::gauge!(MAP_LEADER).set(u32::from(leads));
+    let reachability =
+        if unconfirmed < CUT_OFF_AFTER { Reachability::default() } else { context.reachability().await };
+    let now = match decide_readiness(unconfirmed, &reachability) {
+        Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
+        now => now,
+    };
+    publish(readiness, now);
+    CHECK_INTERVAL.saturating_sub(asked.elapsed())
 }
 
 /// Logs each change.

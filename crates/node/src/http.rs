@@ -61,12 +61,17 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
         .merge(scrapes)
         .with_state(health.clone())
         .merge(quorate_console::router(health.console))
+        .layer(axum::middleware::from_fn(record_panic))
         .layer(axum::middleware::map_request(PeerInfo::pass_on))
         .into_make_service_with_connect_info::<PeerInfo>();
     let listener = LimitedListener::new(listener, MAX_CONNECTIONS, IDLE_LIMIT, health.tls);
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await {
         tracing::warn!(%error, "the http port ended");
     }
+}
+
+async fn record_panic(request: axum::extract::Request, next: axum::middleware::Next) -> Response {
+    quorate_tasks::once("node.http_request", next.run(request)).await
 }
 
 async fn index(State(health): State<HealthPage>) -> String {
@@ -79,11 +84,11 @@ async fn index(State(health): State<HealthPage>) -> String {
 
 async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
-    let unready = health.watchdog.finding().or(health.readiness.borrow().reason(fault.as_deref()));
+    let unready = health.watchdog.fault().or(health.readiness.borrow().reason(fault.as_deref()));
     let Condition { busy, short_of_space } = health.condition.borrow().clone();
     let busy =
         busy.map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
-    let word = if *health.readiness.borrow() == Readiness::Drained && health.watchdog.finding().is_none() {
+    let word = if *health.readiness.borrow() == Readiness::Drained && health.watchdog.fault().is_none() {
         "drained"
     } else if unready.is_some() {
         "unavailable"
@@ -115,7 +120,7 @@ async fn owner(
     State(health): State<HealthPage>,
     axum::extract::Path(server): axum::extract::Path<String>,
 ) -> Response {
-    let is_ready = health.watchdog.finding().is_none() && *health.readiness.borrow() == Readiness::Serving;
+    let is_ready = health.watchdog.fault().is_none() && *health.readiness.borrow() == Readiness::Serving;
     let (status, role) = match health.geo.get().and_then(|geo| geo.ownership(&server)) {
         Some((role, true)) if is_ready => (StatusCode::OK, Some(role)),
         None if is_ready => (StatusCode::NOT_FOUND, None),

@@ -7,9 +7,12 @@ mod databases;
 mod exposition;
 mod operations;
 mod postgres;
+mod tasks;
 
 pub use databases::{DATABASE_SERIES, DatabaseMetrics};
 pub use postgres::POSTGRES_SERIES;
+pub use tasks::TASK_SERIES;
+pub(crate) use tasks::record_last_exit;
 
 use crate::admin::AdminContext;
 use crate::availability::gauges::AvailabilityGauges;
@@ -18,6 +21,7 @@ use metrics::{counter, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use quorate_model::{Event, EventKind, NodeId, PartitionMap, RunState};
 use quorate_reconfig_agent::agent::DiskMonitor;
+use quorate_tasks::{NextRun, Task, TaskFuture};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -63,7 +67,9 @@ pub struct MetricsPage {
 
 impl MetricsPage {
     pub fn render(&self) -> String {
-        self.recorded.render() + &self.databases.get().map(DatabaseMetrics::render).unwrap_or_default()
+        self.recorded.render()
+            + &tasks::render()
+            + &self.databases.get().map(DatabaseMetrics::render).unwrap_or_default()
     }
 }
 
@@ -101,56 +107,78 @@ pub fn record_certificate_end(unix_s: u64) {
     gauge!(CERTIFICATE_END, "kind" => "node").set(unix_s as f64);
 }
 
-/// Follows the map until `stop`: counts reconfigurations and sets gauges.
-pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
+/// Counts reconfigurations and operations, and sets the gauges of the map.
+pub fn start(context: Arc<dyn AdminContext>, stop: &CancellationToken) {
     let me = context.node();
-    let mut map = context.map_watch();
-    let mut availability = AvailabilityGauges::default();
-    let mut seen = map.borrow_and_update().last_event;
-    let mut operations = operations::OperationMetrics::after(&map.borrow());
-    let mut observing = tokio::time::interval(OBSERVE);
-    observing.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        let mut tick = false;
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = observing.tick() => tick = true,
-            changed = map.changed() => if changed.is_err() { return },
-        }
-        let now = map.borrow_and_update().clone();
-        for event in now.events.iter().filter(|e| e.id > seen) {
-            count(&now, event, me);
-        }
-        seen = now.last_event;
-        operations.count(&now, me);
-        if tick {
-            operations::observe(&now, context.now_ms());
-            observe(&now, context.as_ref(), me);
-            availability.observe(&now, context.now_ms());
-        }
-    }
+    let map = context.map_watch();
+    let seen = map.borrow().last_event;
+    let operations = operations::OperationMetrics::after(&map.borrow());
+    Task::new("metrics.count_events")
+        .on_change("map", map.clone())
+        .until(stop)
+        .repeat((map, seen, operations), move |(map, seen, operations)| {
+            Box::pin(async move {
+                let now = map.borrow().clone();
+                let before = std::mem::replace(seen, now.last_event);
+                for event in now.events.iter().filter(|event| event.id > before) {
+                    count(&now, event, me);
+                }
+                operations.count(&now, me);
+                Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
+    Task::new("metrics.observe_cluster")
+        .every(OBSERVE)
+        .until(stop)
+        .repeat((context, AvailabilityGauges::default()), move |(context, availability)| {
+            Box::pin(async move {
+                let now = context.map_watch().borrow().clone();
+                operations::observe(&now, context.now_ms());
+                observe(&now, &**context, me);
+                availability.observe(&now, context.now_ms());
+                Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
 }
 
-/// Updates the disk gauges until `stop`. Needs no map, so it also works while startup is stuck.
+/// Updates the disk gauges. It needs no map, so it also works while startup is stuck.
+pub fn disk_task(disks: Arc<DiskMonitor>, stop: &CancellationToken) -> TaskFuture {
+    Task::new("metrics.observe_machine").every(OBSERVE).until(stop).repeat(disks, |disks| {
+        Box::pin(async move {
+            observe_machine(disks);
+            Ok(NextRun::OnTrigger)
+        })
+    })
+}
+
+#[deprecated(note = "use `start`")]
+pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
+    crate::scoped::until_dropped(stop.child_token(), |stop| start(context, stop)).await;
+}
+
+#[deprecated(note = "use `disk_task`")]
 pub async fn follow_disks(disks: Arc<DiskMonitor>, stop: CancellationToken) {
-    let mut observing = tokio::time::interval(OBSERVE);
-    while stop.run_until_cancelled(observing.tick()).await.is_some() {
-        for disk in disks.reports() {
-            gauge!(DISK_FREE, "directory" => disk.directory.clone()).set(disk.free_bytes as f64);
-            if disk.total_bytes > 0 {
-                let free = disk.free_bytes as f64 / disk.total_bytes as f64;
-                gauge!(DISK_FREE_RATIO, "directory" => disk.directory.clone()).set(free);
-            }
-            gauge!(DISK_TOTAL, "directory" => disk.directory).set(disk.total_bytes as f64);
+    disk_task(disks, &stop).await;
+}
+
+fn observe_machine(disks: &DiskMonitor) {
+    for disk in disks.reports() {
+        gauge!(DISK_FREE, "directory" => disk.directory.clone()).set(disk.free_bytes as f64);
+        if disk.total_bytes > 0 {
+            let free = disk.free_bytes as f64 / disk.total_bytes as f64;
+            gauge!(DISK_FREE_RATIO, "directory" => disk.directory.clone()).set(free);
         }
-        gauge!(MAP_FAILED).set(u32::from(disks.map_fault().is_some()));
-        if let Some((free, total)) = machine::shared_memory().filter(|(_, total)| *total > 0) {
-            gauge!(SHM_FREE_RATIO).set(free as f64 / total as f64);
-        }
-        for resource in ["cpu", "io", "memory"] {
-            if let Some(percent) = machine::pressure_percent(resource) {
-                gauge!(PRESSURE_RATIO, "resource" => resource).set(percent / 100.0);
-            }
+        gauge!(DISK_TOTAL, "directory" => disk.directory).set(disk.total_bytes as f64);
+    }
+    gauge!(MAP_FAILED).set(u32::from(disks.map_fault().is_some()));
+    if let Some((free, total)) = machine::shared_memory().filter(|(_, total)| *total > 0) {
+        gauge!(SHM_FREE_RATIO).set(free as f64 / total as f64);
+    }
+    for resource in ["cpu", "io", "memory"] {
+        if let Some(percent) = machine::pressure_percent(resource) {
+            gauge!(PRESSURE_RATIO, "resource" => resource).set(percent / 100.0);
         }
     }
 }

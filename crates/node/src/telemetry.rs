@@ -4,6 +4,7 @@
 
 use crate::metrics;
 use metrics_exporter_prometheus::PrometheusHandle;
+use quorate_tasks::{NextRun, Task};
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tracing_subscriber::EnvFilter;
@@ -95,14 +96,15 @@ pub fn print_line(text: &str) {
 /// Installs the metrics recorder and spawns its upkeep task. Call it once per process.
 pub fn init_metrics() -> anyhow::Result<PrometheusHandle> {
     let handle = metrics::install()?;
-    let kept = handle.clone();
-    tokio::spawn(async move {
-        let mut tick = tokio::time::interval(UPKEEP);
-        loop {
-            tick.tick().await;
-            kept.run_upkeep();
-        }
-    });
+    Task::new("metrics.drain_histograms")
+        .every(UPKEEP)
+        .repeat(handle.clone(), |handle| {
+            Box::pin(async move {
+                handle.run_upkeep();
+                Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
     Ok(handle)
 }
 

@@ -1,11 +1,15 @@
-//! Ends a daemon with a stuck runtime thread. Its other threads would keep its heartbeats and its primaries.
+//! Ends a daemon that has a stuck runtime thread or has lost a critical task. The rest of it would keep its heartbeats,
+//! its primaries and its leadership. There is no handover, which might need the broken part.
 //!
 //! A thread is stuck while it neither sleeps for lack of work nor finishes a task. The time in which it waits for a
 //! processor or a disk does not count: a restart would not help there.
 
+use crate::exit_record::ExitRecord;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_reconfig_agent::coordinator::failpoint;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -28,6 +32,7 @@ pub struct Watchdog {
     patience: Duration,
     runtimes: Mutex<Vec<WatchedRuntime>>,
     finding: OnceLock<String>,
+    data_dir: OnceLock<PathBuf>,
 }
 
 struct WatchedRuntime {
@@ -59,7 +64,12 @@ impl Watchdog {
             while !stop.is_cancelled() {
                 let finding = own.runtimes.lock().iter_mut().find_map(WatchedRuntime::look);
                 if let Some(finding) = finding {
-                    own.end_daemon(finding);
+                    own.end_daemon(format!("stuck: {finding}"), finding);
+                }
+                if let Some(reason) = quorate_tasks::critical_end().now_or_never()
+                    && !stop.is_cancelled()
+                {
+                    own.end_daemon("failed: a critical task has ended".to_owned(), reason);
                 }
                 std::thread::sleep(TICK);
             }
@@ -73,6 +83,19 @@ impl Watchdog {
 
     pub fn watch_background(&self, name: &str, handle: Handle) {
         self.add(name, handle, BACKGROUND_LIMIT);
+    }
+
+    /// Names the directory in which the next daemon finds why this one ended.
+    pub fn record_exit_in(&self, data_dir: PathBuf) {
+        self.data_dir.get_or_init(|| data_dir);
+    }
+
+    /// Why the node must get no clients: the daemon is about to end, or a critical task is stuck.
+    pub fn fault(&self) -> Option<String> {
+        self.finding().or_else(|| {
+            let task = quorate_tasks::stuck_critical_task()?;
+            Some(format!("stuck: the critical task {task} makes no progress; hint: see SHOW TASKS"))
+        })
     }
 
     /// Why the daemon is about to end, if it is.
@@ -92,10 +115,17 @@ impl Watchdog {
         });
     }
 
-    fn end_daemon(&self, finding: String) -> ! {
+    /// `summary` is for the health check, which needs no login and so must not show a panic's message.
+    fn end_daemon(&self, summary: String, reason: String) -> ! {
+        let finding =
+            format!("{summary}, so this daemon restarts; hint: that is a fault of Quorate; please report it");
         self.finding.get_or_init(|| finding.clone());
-        // The stuck thread may hold the log's lock.
-        let _ = std::thread::Builder::new().spawn(move || tracing::error!("{finding}"));
+        // A stuck thread may hold the log's lock, and the disk may hang. Neither may delay the exit.
+        if let Some(data_dir) = self.data_dir.get().cloned() {
+            let record = ExitRecord { unix_ms: quorate_clock::unix_ms(), reason: reason.clone() };
+            let _ = std::thread::Builder::new().spawn(move || record.store(&data_dir));
+        }
+        let _ = std::thread::Builder::new().spawn(move || tracing::error!(reason, "{finding}"));
         std::thread::sleep(GRACE);
         std::process::exit(STUCK_STATUS.into())
     }
@@ -104,7 +134,9 @@ impl Watchdog {
 impl WatchedRuntime {
     fn look(&mut self) -> Option<String> {
         if failpoint::fires(&format!("hang::{}", self.name)) {
-            self.handle.spawn(async { std::thread::sleep(Duration::MAX) });
+            quorate_tasks::spawn_once_on("node.hang_thread", &self.handle, async {
+                std::thread::sleep(Duration::MAX)
+            });
         }
         let (metrics, mut stands_still) = (self.handle.metrics(), false);
         for (number, worker) in self.workers.iter_mut().enumerate() {
@@ -123,7 +155,7 @@ impl WatchedRuntime {
             .iter_mut()
             .for_each(|worker| worker.stuck_for = worker.stuck_for.saturating_sub(starved));
         self.workers.iter().any(|worker| worker.stuck_for >= self.limit).then(|| {
-            format!("stuck: a thread \"{}\" has finished no task for {} s, so this daemon restarts; hint: that is a fault of Quorate; please report it", self.name, self.limit.as_secs())
+            format!("a thread \"{}\" has finished no task for {} s", self.name, self.limit.as_secs())
         })
     }
 }

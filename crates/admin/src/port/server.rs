@@ -18,6 +18,7 @@ use quorate_proxy::codec::reply::field;
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::door::{Claim, Door, LoginFailure, Opening, Visitor};
 use quorate_proxy::pipe::stream::Stream;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once, waiting};
 use quorate_transport::LocalStream;
 use quorate_transport::places::{Party, Place, Places};
 use socket2::{SockRef, TcpKeepalive};
@@ -27,6 +28,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Sessions at a time: of the map's operators, of the file's login, and of the socket, each by themselves.
 pub const MAX_CONNECTIONS: usize = 64;
@@ -142,22 +144,26 @@ impl AdminServer {
 
     /// Serves until `stop`, which also closes all connections.
     pub fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let context = self.context.clone();
+        let reporter = self.port.failure_reporter(move || context.map());
+        let accepting = accept_task("port", &stop)
+            .repeat((self, listener, stop), |(server, listener, stop)| {
+                Box::pin(server.accept_tcp(listener, stop))
+            });
         Box::pin(async move {
-            let server = self.clone();
-            let report = async move { server.port.report_failures(|| server.context.map()).await };
-            tokio::spawn(stop.clone().run_until_cancelled_owned(report));
-            while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-                let Some((tcp, peer)) = or_pause(accepted).await else { continue };
-                let _ =
-                    SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
-                let _ = tcp.set_nodelay(true);
-                tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(
-                    tcp.into(),
-                    Some(peer),
-                    None,
-                )));
-            }
+            let _reporter = AbortOnDropHandle::new(reporter.spawn());
+            accepting.await
         })
+    }
+
+    async fn accept_tcp(self: &Arc<Self>, listener: &TcpListener, stop: &CancellationToken) -> TaskResult {
+        if let Some((tcp, peer)) = next_connection(listener.accept()).await? {
+            let _ = SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
+            let _ = tcp.set_nodelay(true);
+            let connection = self.clone().connection(tcp.into(), Some(peer), None);
+            spawn_once("admin.session", stop.clone().run_until_cancelled_owned(connection));
+        }
+        Ok(NextRun::Within(Duration::ZERO))
     }
 
     /// Like [`AdminServer::serve`], for the [socket](super::socket).
@@ -166,16 +172,22 @@ impl AdminServer {
         listener: UnixListener,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-                let Some((stream, _)) = or_pause(accepted).await else { continue };
-                let (Ok(caller), Ok(stream)) = (stream.peer_cred(), LocalStream::try_from(stream)) else {
-                    continue;
-                };
-                let connection = self.clone().connection(stream.into(), None, Some(caller.uid()));
-                tokio::spawn(stop.clone().run_until_cancelled_owned(connection));
-            }
-        })
+        accept_task("socket", &stop)
+            .repeat((self, listener, stop), |(server, listener, stop)| {
+                Box::pin(server.accept_local(listener, stop))
+            })
+            .into_future()
+    }
+
+    async fn accept_local(self: &Arc<Self>, listener: &UnixListener, stop: &CancellationToken) -> TaskResult {
+        if let Some((stream, _)) = next_connection(listener.accept()).await?
+            && let Ok(caller) = stream.peer_cred()
+            && let Ok(stream) = LocalStream::try_from(stream)
+        {
+            let connection = self.clone().connection(stream.into(), None, Some(caller.uid()));
+            spawn_once("admin.session", stop.clone().run_until_cancelled_owned(connection));
+        }
+        Ok(NextRun::Within(Duration::ZERO))
     }
 
     /// A `uid` comes from the kernel, and needs no password.
@@ -266,10 +278,17 @@ impl AdminServer {
     }
 }
 
-async fn or_pause<T>(accepted: std::io::Result<T>) -> Option<T> {
-    if let Err(error) = &accepted {
-        tracing::warn!(%error, "the admin port could not accept a connection");
-        tokio::time::sleep(ACCEPT_PAUSE).await;
-    }
-    accepted.ok()
+fn accept_task(subject: &str, stop: &CancellationToken) -> Task {
+    Task::new("admin.accept")
+        .subject(subject)
+        .woken_by("connection")
+        .backoff(Backoff::new(ACCEPT_PAUSE, ACCEPT_PAUSE))
+        .until(stop)
+}
+
+async fn next_connection<T>(accept: impl Future<Output = std::io::Result<T>>) -> std::io::Result<Option<T>> {
+    /// A run ends after this time without a client, so that an old error does not remain the task's last result.
+    const IDLE_LIMIT: Duration = Duration::from_secs(60);
+    let accepted = waiting("a connection", tokio::time::timeout(IDLE_LIMIT, accept)).await.ok().transpose();
+    accepted.inspect_err(|error| tracing::warn!(%error, "the admin port could not accept a connection"))
 }

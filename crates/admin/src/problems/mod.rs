@@ -5,6 +5,7 @@
 mod problem;
 mod spec;
 mod table;
+pub(crate) mod tasks;
 
 pub(crate) use problem::statement_name;
 pub use problem::{Problem, ProblemSubject};

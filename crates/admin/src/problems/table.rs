@@ -112,6 +112,21 @@ problems! {
         "When the maintenance is over, run `quorate undrain {name}`.";
 
     // Background tasks.
+    TaskFailing { task: String, error: String } = "task_failing", Degraded, "impaired",
+        "The task {task} keeps failing: {error}.",
+        "Remove the cause. The task retries by itself, and `SHOW TASKS` has its last result.";
+    TaskStuck { task: String, seconds: u64 } = "task_stuck", Degraded, "impaired",
+        "The task {task} has made no progress for {seconds} s.",
+        "Check the node's disks. If they work, run `quorate report` for a bug report, and restart the daemon.";
+    CriticalTaskStuck { task: String, seconds: u64 } = "critical_task_stuck", Critical, "stuck",
+        "The critical task {task} has made no progress for {seconds} s, so the node fails its health check.",
+        "Check the node's disks. If they work, run `quorate report` for a bug report, and restart the daemon.";
+    TaskPanicked { task: String, error: String } = "task_panicked", Degraded, "impaired",
+        "The task {task} has panicked: {error}.",
+        "Run `quorate report` for a bug report. The daemon goes on, and this problem clears after 15 minutes.";
+    DaemonRestarted { seconds: u64, reason: String } = "daemon_restarted", Degraded, "restarted",
+        "The daemon ended itself {seconds} s ago, because {reason}.",
+        "Keep the node's journal for a bug report. This problem clears after 15 minutes.";
 
     // Databases that cannot commit.
     FailingOver = "failing_over", Critical, "closed",

@@ -65,6 +65,7 @@ mod show_server;
 mod show_servers;
 mod show_settings;
 mod show_status;
+mod show_tasks;
 mod show_throttle;
 mod show_usage;
 mod show_version;
@@ -175,6 +176,7 @@ statements! {
     show_balance::SPEC => NO_DATABASE,
     rebalance::SHOW => NO_DATABASE,
     show_settings::FLEET => NO_DATABASE,
+    show_tasks::SPEC => NO_DATABASE,
     show_ring::SPEC => NO_DATABASE,
     show_pools::SPEC => NO_DATABASE,
     sessions::SHOW => UNLESS_DROPPED,

@@ -1,6 +1,7 @@
 //! `SHOW STATUS`: the cluster in one row, and a row for each problem.
 
 use super::StatementSpec;
+use super::show_tasks::task_problems;
 use crate::context::AdminContext;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
@@ -131,12 +132,13 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let (mut rows, of_regions, of_audit) = tokio::join!(
+    let (mut rows, of_regions, of_audit, of_tasks) = tokio::join!(
         with_survey(context, &map, has_majority, surveyed_rows),
         geo_rows(context, &map),
-        audit_problems(context, &map)
+        audit_problems(context, &map),
+        task_problems(context, &map)
     );
-    rows.extend(of_audit.into_iter().map(StatusRow::from));
+    rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
     rows.extend(of_regions);
     rows.sort_by_key(|row| Reverse(row.problem.severity()));
     let worst = rows.first().map(|row| row.problem.severity());

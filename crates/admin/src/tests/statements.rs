@@ -43,6 +43,11 @@ async fn columns_are_as_promised() {
          replay_lag_bytes, replay_lag_ms, progress",
         ),
         ("SHOW RING", "position, node, predecessor, successor, state, last_heartbeat_ms, reported_by"),
+        (
+            "SHOW TASKS",
+            "node, task, state, subject, database, critical, activity, triggers, runs, failures, last_run_ms, \
+             last_result, panics, last_panic",
+        ),
         ("SHOW POOLS", "server, database, size, used, idle, waiting, longest_wait_ms, pinned, pinned_by"),
         (
             "SHOW EVENTS",

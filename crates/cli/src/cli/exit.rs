@@ -24,7 +24,7 @@ pub const EXIT_CODES: [(u8, &str); 8] = [
     (UNKNOWN_OUTCOME, "The outcome is unknown; what was begun goes on."),
     (
         quorate_node::watchdog::STUCK_STATUS,
-        "A thread of the daemon was stuck. Its service manager starts it again.",
+        "A thread of the daemon was stuck, or a critical task ended. Its service manager starts it again.",
     ),
     (
         BAD_CONFIG,

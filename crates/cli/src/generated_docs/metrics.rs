@@ -34,6 +34,11 @@ fn page_is_current() {
         let labels = if labels.is_empty() { "none".to_owned() } else { Vec::from_iter(labels).join(", ") };
         page.row(name, &[kind, &labels, &doc]);
     }
+    page.heading("Of background tasks");
+    page.table(&["Metric", "Type", "Labels", "Meaning"]);
+    for series in quorate_node::metrics::TASK_SERIES {
+        page.row(series.name, &[series.kind, &format!("`{}`", series.labels.join("`, `")), series.help]);
+    }
     page.heading("Of each database");
     page.paragraph(
         "`quorate_transactions_total`, `quorate_transaction_seconds`, `quorate_sessions` and `quorate_session_wait_seconds`\n\

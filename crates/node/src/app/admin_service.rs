@@ -24,6 +24,7 @@ use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_reconfig_agent::instance::{ParameterFault, Postgres};
 use quorate_reconfig_agent::protocol::{DoubtNode, ask_capacities, ask_disks, ask_reports, collect_reports};
 use quorate_ring::Ring;
+use quorate_tasks::{PlantedFault, plant_fault};
 use quorate_transport::{Peers, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -268,7 +269,19 @@ impl AdminContext for AdminService {
     }
 
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String> {
-        failpoint::arm(name, action)
+        let Some(task) = name.strip_prefix("task::").filter(|_| failpoint::is_armed()) else {
+            return failpoint::arm(name, action);
+        };
+        let fault = match action {
+            "panic" => PlantedFault::Panic,
+            "hang" => PlantedFault::Hang,
+            _ => return Err("the action for a task is 'panic' or 'hang'".to_owned()),
+        };
+        tracing::warn!(name, action, "a failpoint was armed");
+        match plant_fault(task, fault) {
+            0 => Err(format!("this node has no task {task}")),
+            _ => Ok(()),
+        }
     }
 
     fn failpoints_passed(&self) -> Vec<String> {

@@ -5,9 +5,10 @@ use crate::config::Config;
 use crate::isolation;
 use crate::rotation::NodeSecrets;
 use quorate_model::access::TLS_SETTING;
-use quorate_model::{Command, Facts, NodeId, PartitionMap, TlsRule, needs};
+use quorate_model::{Command, CommandError, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
+use quorate_tasks::{NextRun, Task, TaskResult, waiting};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -75,49 +76,61 @@ pub(super) async fn register(
     let mut with_facts = PartitionMap::clone(&map.last_known());
     with_facts.node_facts.insert(node, facts.clone());
     isolation::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
-    stop.run_until_cancelled(propose(map.clone(), node, facts.clone())).await;
-    tokio::spawn(stop.clone().run_until_cancelled_owned(follow(map.clone(), node, facts, sources)));
+    if let Some(Err(refusal)) = stop.run_until_cancelled(propose(map, node, facts.clone())).await {
+        tracing::error!(%refusal, "the map refused this node's facts");
+    }
+    let (postgres, secrets, users) = sources;
+    Task::new("node.record_facts")
+        .on_change("cluster key", secrets.cluster_keys.subscribe())
+        .on_change("admin password", secrets.admin_password.subscribe())
+        .every(OFFERS_PAUSE)
+        .until(stop)
+        .repeat(
+            FactFollower { map: map.clone(), node, recorded: facts, postgres, secrets, users },
+            |follower| Box::pin(follower.run()),
+        )
+        .spawn();
 }
 
 /// Neither an extension or a locale that is installed, nor a new secret or user needs a restart.
-async fn follow(
+struct FactFollower {
     map: MapHandle,
     node: NodeId,
-    mut facts: Facts,
-    (postgres, secrets, users): (Arc<Postgres>, Arc<NodeSecrets>, TenantUsers),
-) {
-    let (mut keys, mut password) = (secrets.cluster_keys.subscribe(), secrets.admin_password.subscribe());
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(OFFERS_PAUSE) => {}
-            _ = keys.changed() => {}
-            _ = password.changed() => {}
+    recorded: Facts,
+    postgres: Arc<Postgres>,
+    secrets: Arc<NodeSecrets>,
+    users: TenantUsers,
+}
+
+impl FactFollower {
+    async fn run(&mut self) -> TaskResult {
+        let postgres = self.postgres.clone();
+        let mut facts = self.recorded.clone();
+        facts.extend(tokio::task::spawn_blocking(move || postgres.offers()).await?);
+        facts.extend(self.secrets.facts());
+        if self.users.count() > 0 {
+            add_users(&self.users, &mut facts);
         }
-        let postgres = postgres.clone();
-        let mut now = tokio::task::spawn_blocking(move || postgres.offers()).await.unwrap_or_default();
-        now.extend(secrets.facts());
-        if users.count() > 0 {
-            add_users(&users, &mut now);
+        if facts != self.recorded {
+            waiting("a majority", propose(&self.map, self.node, facts.clone())).await?;
+            self.recorded = facts;
         }
-        if now.iter().any(|(name, value)| facts.get(name) != Some(value)) {
-            facts.extend(now);
-            propose(map.clone(), node, facts.clone()).await;
-        }
+        Ok(NextRun::OnTrigger)
     }
 }
 
-async fn propose(map: MapHandle, node: NodeId, mut facts: Facts) {
+async fn propose(map: &MapHandle, node: NodeId, mut facts: Facts) -> Result<(), CommandError> {
     loop {
         if map.watch().borrow().node_facts.get(&node) == Some(&facts) {
-            return;
+            return Ok(());
         }
         match map.propose(Command::SetNodeFacts { node, facts: facts.clone() }).await {
-            Ok(_) => return,
+            Ok(_) => return Ok(()),
             Err(MapError::Refused(refusal)) => {
                 let count = facts.len();
                 facts.retain(|name, _| !name.starts_with(needs::OFFERS_PREFIX));
                 if facts.len() == count {
-                    return tracing::error!(%refusal, "the map refused this node's facts");
+                    return Err(refusal);
                 }
                 tracing::warn!(%refusal, "this node's extensions and locales are not recorded; it counts as having all");
             }

@@ -6,6 +6,7 @@ use crate::admin::language::quote;
 use crate::admin::{AdminContext, parser};
 use anyhow::{Context, anyhow};
 use quorate_model::{Command, NodeId, NodeRecord, PartitionMap};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,28 +47,35 @@ impl FirstDatabase {
     /// whether the cluster has ever had anything else.
     pub async fn create(self, context: Arc<dyn AdminContext>) {
         let executor = Executor::of_daemon(context.clone());
-        let caller = AdminCaller::trusted("--create-database".to_owned());
-        let mut told = String::new();
-        loop {
-            if context.read_barrier().await.is_ok() {
-                let map = context.map();
-                let step = match map.server_named(&self.server) {
-                    None if map.last_id == 0 => 0,
-                    Some(server) if server.id.0 == 1 && map.last_id == 1 => 1,
-                    _ => return,
-                };
-                // The receiver is dropped at once, so that no notice waits for a reader.
-                let (notices, _) = tokio::sync::mpsc::channel(1);
-                match executor.execute(&caller, &self.statements[step], notices).await {
-                    Ok(_) => continue,
-                    Err(error) if error.message != told => {
-                        tracing::info!(reason = error.message, "the first database is not created yet");
-                        told = error.message;
-                    }
-                    Err(_) => {}
-                }
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+        Task::new("node.create_first_database")
+            .woken_by("start")
+            .backoff(Backoff::new(RETRY_PAUSE, RETRY_PAUSE))
+            .repeat((self, context, executor, String::new()), |(first, context, executor, logged)| {
+                Box::pin(first.step(&**context, executor, logged))
+            })
+            .await;
+    }
+
+    async fn step(&self, context: &dyn AdminContext, executor: &Executor, logged: &mut String) -> TaskResult {
+        if let Err(error) = context.read_barrier().await {
+            return error.retry_within(RETRY_PAUSE);
         }
+        let map = context.map();
+        let step = match map.server_named(&self.server) {
+            None if map.last_id == 0 => 0,
+            Some(server) if server.id.0 == 1 && map.last_id == 1 => 1,
+            _ => return Ok(NextRun::Never),
+        };
+        let caller = AdminCaller::trusted("--create-database".to_owned());
+        // The receiver is dropped at once, so that no notice waits for a reader.
+        let (notices, _) = tokio::sync::mpsc::channel(1);
+        let Err(error) = executor.execute(&caller, &self.statements[step], notices).await else {
+            return Ok(NextRun::Within(Duration::ZERO));
+        };
+        if error.message != *logged {
+            tracing::info!(reason = error.message, "the first database is not created yet");
+            logged.clone_from(&error.message);
+        }
+        Err(error.message.into())
     }
 }

@@ -5,6 +5,8 @@ use crate::address;
 use crate::admin::AdminContext;
 use crate::admin::activity::{ActivitySample, compare};
 use crate::admin::history::{ActivityHistory, PERIOD_MS};
+use crate::admin::tasks::NodeTasks;
+use crate::exit_record::ExitRecord;
 use crate::governor::machine;
 use crate::inspection::{
     Examination, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity, Vitals,
@@ -13,16 +15,18 @@ use crate::metrics::MetricsPage;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{InstanceRole, NodeId, ReplicaId};
+use quorate_model::{Extensible, InstanceRole, NodeId, ReplicaId};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::instance::Instance;
 use quorate_ring::port_check::{self, PortCheckNonce};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
 use quorate_throttle::process;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// The use of the processors is measured for this long.
 const CPU_SAMPLE: Duration = Duration::from_millis(200);
@@ -44,6 +48,7 @@ pub struct Inspector {
     pub started: Instant,
     /// The versions that the daemon was started with.
     pub postgres: String,
+    pub last_exit: Option<ExitRecord>,
     pub history: Arc<Mutex<ActivityHistory>>,
 }
 
@@ -75,6 +80,7 @@ impl Inspectable for Inspector {
                     .filter_map(|gate| Some((gate.database(), gate.sync_trouble.lock().clone()?)));
                 Inspected::StuckSyncs(stuck.collect())
             }
+            Inspection::Tasks { only_problems } => Inspected::Tasks(self.tasks(only_problems)),
             Inspection::Files => Inspected::Files(self.files().await),
             Inspection::Pauses => Inspected::Pauses(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
@@ -84,20 +90,29 @@ impl Inspectable for Inspector {
 }
 
 impl Inspector {
-    /// Runs until it is dropped.
-    pub async fn record_history(self) {
-        let take = async || {
-            let nodes = [(self.operator.node, self.activity().await)].into();
-            ActivitySample { at: Instant::now(), nodes, reports: self.operator.own_reports() }
-        };
-        let mut before = take().await;
-        loop {
-            // At the same moments on all nodes, and never twice in one period.
-            sleep(Duration::from_millis(PERIOD_MS + 100 - (unix_ms() + 100) % PERIOD_MS)).await;
-            let now = take().await;
-            self.history.lock().record(compare(&before, &now), unix_ms());
-            before = now;
+    pub fn history_task(self, stop: &CancellationToken) -> TaskFuture {
+        Task::new("node.record_history")
+            .woken_by("timer")
+            .until(stop)
+            .repeat((self, None), |(inspector, before)| Box::pin(inspector.record_history(before)))
+    }
+
+    async fn record_history(&self, before: &mut Option<ActivitySample>) -> TaskResult {
+        let nodes = [(self.operator.node, self.activity().await)].into();
+        let now = ActivitySample { at: Instant::now(), nodes, reports: self.operator.own_reports() };
+        if let Some(before) = before {
+            self.history.lock().record(compare(before, &now), unix_ms());
         }
+        *before = Some(now);
+        // All nodes sample at the same moments, and never twice in one period.
+        Ok(NextRun::Within(Duration::from_millis(PERIOD_MS + 100 - (unix_ms() + 100) % PERIOD_MS)))
+    }
+
+    fn tasks(&self, only_problems: bool) -> Extensible<NodeTasks> {
+        let mut report = NodeTasks::of_process(only_problems);
+        report.name_databases(&self.operator.map.last_known(), self.operator.node);
+        report.last_exit = self.last_exit.as_ref().map(|exit| exit.as_of(unix_ms()));
+        Extensible(report)
     }
 
     fn instances(&self) -> Vec<Instance> {

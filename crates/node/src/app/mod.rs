@@ -24,6 +24,7 @@ pub use control::Platform;
 pub use first_database::FirstDatabase;
 pub use quorate_control as control;
 use quorate_control::bridges;
+use quorate_tasks::spawn_once;
 pub use run::{CONTROL_THREADS, Unstartable, run};
 use streams::StreamRuntime;
 
@@ -155,7 +156,7 @@ pub async fn open(
     let listener = TcpListener::bind(plan.peer_listen).await?;
     // Outlives `stop`: while instances stop, their walsenders still ship the end of the log.
     let transport_stop = CancellationToken::new();
-    tokio::spawn(peers.clone().serve(listener, transport_stop.clone()));
+    spawn_once("transport.serve", peers.clone().serve(listener, transport_stop.clone()));
 
     let nodes: BTreeSet<NodeId> = config.peers.iter().map(|peer| NodeId(peer.id)).chain([node]).collect();
     let may_found = !config.peers.is_empty() && config.cluster.is_none();
@@ -312,14 +313,10 @@ impl App {
             facts::require_tls_of_new_cluster(map, &stop).await;
         }
         facts::register(map, node, facts, (postgres, plan.secrets, users), &stop).await;
-        tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(
-            map.clone(),
-            node,
-            agent.clone(),
-        )));
+        majors::task(map.clone(), node, agent.clone(), &stop).spawn();
         settings::start(node, map, &agent, peers.clone(), &stop);
 
-        tokio::spawn(stop.clone().run_until_cancelled_owned(fleet::run(self.operator.clone())));
+        fleet::task(self.operator.clone(), &stop).spawn();
 
         let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
         let proxy = Proxy::start(

@@ -7,6 +7,7 @@ use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
 use crate::enrolment::certificates::{CertificateKeeper, give_up_authority_key};
 use crate::enrolment::greeter::Greeter;
+use crate::exit_record::ExitRecord;
 use crate::governor::Condition;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
@@ -27,6 +28,7 @@ use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::instance::InstanceLimits;
+use quorate_tasks::{NextRun, Task, TaskFuture, spawn_once};
 use quorate_transport::{CERTIFICATE_FILE, KEY_FILE, authority};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,11 +59,15 @@ pub fn run(config: Config, first_database: Option<FirstDatabase>) -> BoxFuture<'
 
 async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
+    quorate_tasks::seed_jitter(rand::random());
     // `leave` begins the handover, and `stop` ends everything.
     let stop = CancellationToken::new();
+    // A start that fails drops its parts, whose tasks must not then count as lost.
+    let _stop_on_return = stop.clone().drop_guard();
     let leave = stop.child_token();
     let has_signal = CancellationToken::new();
-    tokio::spawn(cancel_on_signals([has_signal.clone(), leave.clone()], stop.clone())?);
+    let signals = cancel_on_signals([has_signal.clone(), leave.clone()], stop.clone())?;
+    Task::new("node.handle_signals").woken_by("signal").critical_until_done(signals).spawn();
     let started = tokio::time::Instant::now();
     let metrics =
         Arc::new(MetricsPage { recorded: telemetry::init_metrics()?, databases: Default::default() });
@@ -74,6 +80,9 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
     let condition = watch::Sender::default();
     let patience = Duration::from_millis(Timers::following(config.timings.suspect_after_ms).patience());
     let watchdog = Watchdog::start(patience, stop.clone())?;
+    let last_exit = ExitRecord::load(&config.data_dir);
+    crate::metrics::record_last_exit(last_exit.as_ref());
+    watchdog.record_exit_in(config.data_dir.clone());
     watchdog.watch(CONTROL_THREADS, tokio::runtime::Handle::current());
     let geo = Arc::new(std::sync::OnceLock::new());
     let console = ConsoleSlot::default();
@@ -90,8 +99,9 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
         certificate_warning,
         metrics: metrics.clone(),
     };
-    tokio::spawn(http::serve(bind(config.listen.http, "http").await?, health, stop.clone()));
-    tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
+    let http_server = http::serve(bind(config.listen.http, "http").await?, health, stop.clone());
+    Task::new("node.serve_http").woken_by("connection").until(&stop).critical(http_server).spawn();
+    crate::metrics::disk_task(disks.clone(), &stop).spawn();
     let admin = bind(config.listen.admin, "admin").await?;
     let secrets = NodeSecrets::read(&config)?;
     let mut password = secrets.admin_password.subscribe();
@@ -118,30 +128,13 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
     let operator = app.operator.clone();
     let server = AdminServer::new(operator.clone(), first_login, door);
     console.open(server.clone());
-    let (user, of_server) = (config.admin.user.clone(), server.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-        while password.changed().await.is_ok() {
-            login(&user, &password.borrow_and_update())
-                .into_iter()
-                .for_each(|login| of_server.set_login(login));
-        }
-    }));
-    tokio::spawn(
-        stop.clone().run_until_cancelled_owned(secrets.clone().follow_password_file(operator.config.clone())),
+    follow_password(server.clone(), config.admin.user.clone(), password, &stop).spawn();
+    secrets.clone().password_task(operator.config.clone(), &stop).spawn();
+    spawn_once(
+        "admin.open_port",
+        serve_admin(server, admin, socket::bind(&config.run_dir), readiness.subscribe(), stop.clone()),
     );
-    tokio::spawn(serve_admin(
-        server,
-        admin,
-        socket::bind(&config.run_dir),
-        readiness.subscribe(),
-        stop.clone(),
-    ));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(keep_membership(
-        config.clone(),
-        operator.clone(),
-        tls,
-        warning,
-    )));
+    keep_membership(config.clone(), &operator, tls, warning, &stop);
     let restarter = Restarter::new(config.pg_bin.clone(), &unserved.postgres, leave.clone());
     let postgres = restarter.postgres.clone();
     let inspector = Inspector {
@@ -150,16 +143,18 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
         metrics: metrics.clone(),
         started,
         postgres,
+        last_exit,
         history: Arc::default(),
     };
-    tokio::spawn(stop.clone().run_until_cancelled_owned(inspector.clone().record_history()));
+    inspector.clone().history_task(&stop).spawn();
     let (identity, ring) = (operator.link.identity.clone(), operator.ring.clone());
     let users = SecretUsers { config: operator.config.clone(), secrets, identity, ring };
     requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector), users);
-    tokio::spawn(service_manager::follow(readiness.subscribe(), restarter.clone()));
+    service_manager::task(readiness.subscribe(), restarter.clone()).spawn();
     let removed = operator.link.directory.removed.clone();
-    let (on_removal, stop_all) = (removed.clone().cancelled_owned(), stop.clone());
-    tokio::spawn(async move {
+    let on_removal = removed.clone().cancelled_owned();
+    let stop_all = stop.clone();
+    spawn_once("node.stop_on_removal", async move {
         on_removal.await;
         stop_all.cancel();
     });
@@ -167,18 +162,21 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
     let proxy = start(&app, unserved, &readiness, &leave, &stop).await;
     if matches!(proxy, Ok(Some(_))) {
         tracing::info!(node = config.name, client = %config.listen.client, admin = %config.listen.admin, "serving");
-        tokio::spawn(crate::metrics::follow(operator.clone(), stop.clone()));
+        crate::metrics::start(operator.clone(), &stop);
         geo.get_or_init(|| operator.geo.clone());
         if let Some(parts) = operator.serving.get() {
             let (agent, gates, sessions) = (parts.agent.clone(), parts.gates.clone(), parts.sessions.clone());
             let databases = DatabaseMetrics::new(operator.clone(), agent, gates, sessions);
-            tokio::spawn(stop.clone().run_until_cancelled_owned(databases.clone().follow()));
+            databases.start(&stop);
             metrics.databases.get_or_init(|| databases);
         }
         if let Some(first) = first_database {
-            tokio::spawn(leave.clone().run_until_cancelled_owned(first.create(operator.clone())));
+            spawn_once(
+                "node.create_first_database",
+                leave.clone().run_until_cancelled_owned(first.create(operator.clone())),
+            );
         }
-        leave.run_until_cancelled(health::follow(operator.as_ref(), &readiness)).await;
+        health::task(operator.clone(), readiness.clone(), &leave).await;
         tracing::info!(node = config.name, "stopping");
         readiness.send_replace(Readiness::Stopping);
         let record_usage = async || {
@@ -217,7 +215,7 @@ async fn start(
 ) -> anyhow::Result<Option<Proxy>> {
     // There is nothing to hand over yet. The start is not dropped, since it may have launched instances.
     let stop_on_signal = async {
-        leave.run_until_cancelled(health::follow_start(app.operator.as_ref(), readiness)).await;
+        health::start_task(app.operator.clone(), readiness.clone(), leave).await;
         tracing::info!("stopping");
         readiness.send_replace(Readiness::Stopping);
         stop.cancel();
@@ -251,7 +249,9 @@ async fn serve_admin(
 ) {
     let _ = tokio::time::timeout(ADMIN_DELAY, readiness.wait_for(|now| *now == Readiness::Serving)).await;
     match socket {
-        Ok(socket) => drop(tokio::spawn(server.clone().serve_socket(socket, stop.clone()))),
+        Ok(socket) => {
+            drop(spawn_once("admin.open_socket", server.clone().serve_socket(socket, stop.clone())))
+        }
         // As on a full disk. The port still works.
         Err(error) => tracing::warn!("{error:#}"),
     }
@@ -259,13 +259,14 @@ async fn serve_admin(
 }
 
 /// Announces the node's address and renews its certificate. Neither needs a majority.
-async fn keep_membership(
+fn keep_membership(
     config: Config,
-    operator: Arc<AdminService>,
+    operator: &AdminService,
     client_tls: Option<Arc<ClientTls>>,
     warning: watch::Sender<Option<String>>,
+    stop: &CancellationToken,
 ) {
-    let AdminService { link, map, ring, .. } = operator.as_ref();
+    let AdminService { link, map, ring, .. } = operator;
     let seeds = config.seeds.iter().filter_map(|seed| HostPort::parse(seed, DEFAULT_PEER_PORT).ok());
     let seeds = seeds.map(|seed| seed.to_string()).collect();
     let host = config.advertise.is_some().then(|| config.peer_address().host);
@@ -293,7 +294,8 @@ async fn keep_membership(
         needs_client_pair: config.tls.certificate.is_none(),
         warning,
     };
-    tokio::join!(greeter.run(), keeper.run());
+    greeter.start(stop);
+    keeper.start(stop);
 }
 
 /// A second Ctrl-C skips the handover. A second SIGTERM does not: some supervisors send one to the process and one to its
@@ -325,6 +327,27 @@ fn client_tls(config: &Config) -> anyhow::Result<Arc<ClientTls>> {
     };
     ClientTls::load(certificate, key)
         .map_err(|error| Unstartable(format!("tls.certificate and tls.key: {error}")).into())
+}
+
+fn follow_password(
+    server: Arc<AdminServer>,
+    user: String,
+    password: watch::Receiver<String>,
+    stop: &CancellationToken,
+) -> TaskFuture {
+    Task::new("admin.apply_password").on_change("admin password", password.clone()).until(stop).repeat(
+        (server, user, password),
+        |(server, user, password)| {
+            Box::pin(async move {
+                let current = password.borrow_and_update();
+                // A new login ends the former one's sessions, so a run without a change must not set it.
+                if current.has_changed() {
+                    server.set_login(login(user, &current)?);
+                }
+                Ok(NextRun::OnTrigger)
+            })
+        },
+    )
 }
 
 fn login(user: &str, password: &str) -> anyhow::Result<AdminLogin> {

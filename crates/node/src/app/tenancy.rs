@@ -1,15 +1,16 @@
 //! Connects the crate for tenants' statements to this node, purges dropped databases, and ends freezes.
 
-use super::{AdminService, bridges};
+use super::AdminService;
 use crate::admin::fleet::observe;
 use futures::FutureExt;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
 use quorate_model::imports::FROZEN_UNTIL;
 use quorate_model::unstored_end::UnstoredEnd;
-use quorate_model::{Command, DatabaseId, PartitionMap, SettingOwner, TenantCommand, settings};
+use quorate_model::{Command, PartitionMap, SettingOwner, TenantCommand, settings};
 use quorate_proxy::{Gates, SessionControl};
 use quorate_reconfig_agent::agent::DiskMonitor;
+use quorate_tasks::{NextRun, Task, TaskResult, waiting};
 use quorate_tenancy::{TenancyParts, purge};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,75 +36,96 @@ pub(super) fn start(
     stop: &CancellationToken,
     sessions: SessionControl,
 ) -> Arc<dyn quorate_proxy::ServerAgent> {
-    let (map, peers) = (service.map.clone(), service.peers.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(purge_dropped(service.clone(), disks)));
-    tokio::spawn(stop.clone().run_until_cancelled_owned(end_freezes(service.clone())));
+    let map = service.map.clone();
+    let peers = service.peers.clone();
+    let task = |name| {
+        Task::new(name)
+            .on_change("map", map.watch())
+            .on_change("leadership", map.leadership())
+            .woken_by("timer")
+            .first_run_after(PURGE_PAUSE)
+            .min_pause(PURGE_PAUSE)
+            .until(stop)
+    };
+    task("tenancy.purge_dropped")
+        .repeat((service.clone(), disks), |(service, disks)| Box::pin(purge_dropped(service, disks)))
+        .spawn();
+    task("tenancy.end_freezes").repeat(service.clone(), |service| Box::pin(end_freezes(service))).spawn();
     quorate_tenancy::start(TenancyParts { map, peers, gates, sessions, observe: observer(service) }, stop)
 }
 
 /// An upgrade's command may have died. A command ends the freeze, and no clock, so that no cutover can follow it.
-async fn end_freezes(service: Arc<AdminService>) {
-    let mut leader = bridges::leader(&service.map);
-    while leader.wait_for(|leader| leader.is_me).await.is_ok() {
-        tokio::time::sleep(PURGE_PAUSE).await;
-        let map = service.map.last_known();
-        let is_over = |id: &DatabaseId| {
-            map.database_value(*id, &FROZEN_UNTIL).is_some_and(|until_ms| until_ms < unix_ms())
-        };
-        let over = Vec::from_iter(map.databases.values().map(|database| database.id).filter(is_over));
-        for database in over {
-            let facts = [(FROZEN_UNTIL.0.to_owned(), String::new())].into();
-            let _ = service.map.propose(Command::SetDatabaseFacts { database, facts }).await;
+async fn end_freezes(service: &AdminService) -> TaskResult {
+    if !service.map.leadership().borrow().is_me {
+        return Ok(NextRun::OnTrigger);
+    }
+    let map = service.map.last_known();
+    let ends = Vec::from_iter(
+        map.databases
+            .values()
+            .filter_map(|database| Some((database.id, map.database_value(database.id, &FROZEN_UNTIL)?))),
+    );
+    for &(database, until_ms) in &ends {
+        let facts = [(FROZEN_UNTIL.0.to_owned(), String::new())].into();
+        if until_ms < unix_ms()
+            && let Err(error) = service.map.propose(Command::SetDatabaseFacts { database, facts }).await
+        {
+            return error.retry_within(PURGE_PAUSE);
         }
     }
+    let first_ms = ends.iter().map(|(_, until_ms)| until_ms.saturating_sub(unix_ms())).min();
+    Ok(first_ms.map_or(NextRun::OnTrigger, |ms| NextRun::Within(Duration::from_millis(ms))))
 }
 
 /// The leader goes by the time, and each node by its disk.
-async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
-    let leader = bridges::leader(&service.map);
-    loop {
-        tokio::time::sleep(PURGE_PAUSE).await;
-        let (map, reports) = (service.map.last_known(), disks.reports());
-        let setting = |setting| u64::from(map.integer_setting(SettingOwner::Cluster, setting));
-        let mut due = purge::expired(&map.tenants, setting(&settings::KEEP_DROPPED_S) * 1_000, unix_ms());
-        due.retain(|_| leader.borrow().is_me);
-        // While backups of it remain that lack its last commits, only a full disk or an operator purges a database.
-        let has_unarchived_commits = |id| map.unstored_end(id) == Some(UnstoredEnd::Whole);
-        due.retain(|id| !has_unarchived_commits(*id));
-        let limit = setting(&settings::DISK_LIMIT_PERCENT);
-        let for_room = replica_disk(&reports).and_then(|disk| {
-            purge::for_disk_space(&map.tenants, service.node, disk, limit, unix_ms(), has_unarchived_commits)
-        });
-        due.extend(for_room);
-        // Its data may be all that has the end of its log.
-        due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
-        // The leader marks archives on every pass, because DROP SERVER and REMOVE NODE also purge.
-        let must_mark = leader.borrow().is_me || !due.is_empty();
-        if must_mark
-            && let Some(marks) = map.mark_incomplete_archives()
-            && service.map.propose(marks).await.is_err()
-        {
-            continue;
-        }
-        if due.is_empty()
-            || service.map.propose(Command::Tenant(TenantCommand::Purge(due.clone()))).await.is_err()
-        {
-            continue;
-        }
-        for kept in due.iter().filter_map(|id| map.tenants.dropped.get(id)) {
-            let why = if Some(kept.record.id) == for_room {
-                "this node's disk is too full"
-            } else {
-                "its time is over"
-            };
-            let backups_may_lack_commits = map.unstored_end(kept.record.id).is_some();
-            tracing::warn!(
-                database = map.full_name(&kept.record),
-                why,
-                backups_may_lack_commits,
-                "a dropped database is purged"
-            );
-        }
-        tokio::time::sleep(AFTER_PURGE).await;
+async fn purge_dropped(service: &AdminService, disks: &DiskMonitor) -> TaskResult {
+    let map = service.map.last_known();
+    if map.tenants.dropped.is_empty() {
+        return Ok(NextRun::OnTrigger);
     }
+    let leads = service.map.leadership().borrow().is_me;
+    let reports = disks.reports();
+    let setting = |setting| u64::from(map.integer_setting(SettingOwner::Cluster, setting));
+    let mut due = purge::expired(&map.tenants, setting(&settings::KEEP_DROPPED_S) * 1_000, unix_ms());
+    due.retain(|_| leads);
+    // While backups of it remain that lack its last commits, only a full disk or an operator purges a database.
+    let has_unarchived_commits = |id| map.unstored_end(id) == Some(UnstoredEnd::Whole);
+    due.retain(|id| !has_unarchived_commits(*id));
+    let limit = setting(&settings::DISK_LIMIT_PERCENT);
+    let for_room = replica_disk(&reports).and_then(|disk| {
+        purge::for_disk_space(&map.tenants, service.node, disk, limit, unix_ms(), has_unarchived_commits)
+    });
+    due.extend(for_room);
+    // Its data may be all that has the end of its log.
+    due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
+    // The leader marks archives on every pass, because DROP SERVER and REMOVE NODE also purge.
+    let must_mark = leads || !due.is_empty();
+    if must_mark
+        && let Some(marks) = map.mark_incomplete_archives()
+        && let Err(error) = service.map.propose(marks).await
+    {
+        return error.retry_within(PURGE_PAUSE);
+    }
+    if due.is_empty() {
+        return Ok(NextRun::Within(PURGE_PAUSE));
+    }
+    if let Err(error) = service.map.propose(Command::Tenant(TenantCommand::Purge(due.clone()))).await {
+        return error.retry_within(PURGE_PAUSE);
+    }
+    for kept in due.iter().filter_map(|id| map.tenants.dropped.get(id)) {
+        let why = if Some(kept.record.id) == for_room {
+            "this node's disk is too full"
+        } else {
+            "its time is over"
+        };
+        let backups_may_lack_commits = map.unstored_end(kept.record.id).is_some();
+        tracing::warn!(
+            database = map.full_name(&kept.record),
+            why,
+            backups_may_lack_commits,
+            "a dropped database is purged"
+        );
+    }
+    waiting("a timer", tokio::time::sleep(AFTER_PURGE)).await;
+    Ok(NextRun::Within(PURGE_PAUSE))
 }

@@ -20,13 +20,15 @@ use quorate_model::{NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once};
 use quorate_transport::Peers;
 use stamp::Stamp;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 /// A sample is taken after each change of the map, and otherwise after this time for each replica here, within limits.
 const SAMPLE_PER_REPLICA: Duration = Duration::from_millis(5);
@@ -63,86 +65,91 @@ impl Measurement {
         gates: Arc<Gates>,
         stop: &CancellationToken,
     ) {
+        let own = Arc::new(self);
+        Task::new("availability.sample")
+            .on_change("map", map.watch())
+            .every(LONGEST_SAMPLE)
+            .backoff(Backoff::new(SHORTEST_SAMPLE, LONGEST_SAMPLE))
+            .min_pause(LEAST_PAUSE)
+            .until(stop)
+            .repeat(
+                (own.clone(), map.clone(), agent, gates, boot_now()),
+                |(own, map, agent, gates, sampled_at)| {
+                    Box::pin(async move { Ok(own.sample(map, agent, gates, sampled_at)) })
+                },
+            )
+            .spawn();
+        Task::new("availability.send_reports")
+            .every(TELL)
+            .until(stop)
+            .repeat((own.clone(), map.clone(), peers.clone()), |(own, map, peers)| {
+                Box::pin(async move {
+                    own.send_reports(map, peers).await;
+                    Ok(NextRun::OnTrigger)
+                })
+            })
+            .spawn();
+        Task::new("availability.store_time")
+            .first_run_after(STAMP)
+            .every(STAMP)
+            .backoff(Backoff::new(STAMP, STAMP))
+            .until(stop)
+            .repeat((own.clone(), map.clone(), false), |(own, map, has_failed)| {
+                Box::pin(own.write_stamp(map, has_failed))
+            })
+            .spawn();
+        let collector = AbortOnDropHandle::new(collector::task(map.clone(), &peers).spawn());
         let stop = stop.clone();
-        tokio::spawn(async move {
-            let measuring = async {
-                tokio::join!(
-                    self.sample(&map, &agent, &gates),
-                    self.tell(&map, &peers),
-                    self.keep_stamp(&map)
-                )
-            };
-            let until_told = async {
-                stop.run_until_cancelled(measuring).await;
-                // Only this node knows when the switchovers of its handover began.
-                let _ = timeout(FAREWELL, self.tell_once(&map, &peers)).await;
-            };
-            tokio::select! {
-                () = until_told => {}
-                () = collector::run(&map, &peers) => {}
-            }
+        spawn_once("availability.send_last_reports", async move {
+            stop.cancelled().await;
+            // Only this node knows when the switchovers of its handover began.
+            let _ = timeout(FAREWELL, own.send_reports(&map, &peers)).await;
+            drop(collector);
         });
     }
 
-    async fn sample(&self, map: &MapHandle, agent: &Agent, gates: &Gates) {
-        let (mut changes, mut sampled_at) = (map.watch(), boot_now());
-        loop {
-            let (known, pulses) = (changes.borrow_and_update().clone(), agent.pulses());
-            let (now, now_ms) = (boot_now(), unix_ms());
-            let was_suspended = millis_between(std::mem::replace(&mut sampled_at, now), now) > SUSPENDED_MS;
-            self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
-            self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
-                // Like one that is being created, it opens without having been interrupted.
-                if known.is_closed_for_sleep(database, now_ms) {
-                    return observation::Observation::Creating;
-                }
-                let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
-                let gate = gate.filter(|gate| gate.report().is_open());
-                let evidence = Evidence {
-                    pulse,
-                    is_open: gate.is_some(),
-                    is_leased: gate
-                        .is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
-                    granted_ago_ms: pulse
-                        .and_then(|pulse| pulse.granted_at)
-                        .map(|at| millis_between(at, now)),
-                };
-                observation::of(self.node, database, &evidence)
-            });
-            drop(known);
-            let pause = (SAMPLE_PER_REPLICA * pulses.len() as u32).clamp(SHORTEST_SAMPLE, LONGEST_SAMPLE);
-            match timeout(pause, changes.changed()).await {
-                Ok(Ok(())) => sleep(LEAST_PAUSE).await,
-                Ok(Err(_)) => return,
-                Err(_) => {}
+    fn sample(&self, map: &MapHandle, agent: &Agent, gates: &Gates, sampled_at: &mut u64) -> NextRun {
+        let known = map.watch().borrow().clone();
+        let pulses = agent.pulses();
+        let now = boot_now();
+        let now_ms = unix_ms();
+        let was_suspended = millis_between(std::mem::replace(sampled_at, now), now) > SUSPENDED_MS;
+        self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
+        self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
+            // Like one that is being created, it opens without having been interrupted.
+            if known.is_closed_for_sleep(database, now_ms) {
+                return observation::Observation::Creating;
             }
-        }
+            let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
+            let gate = gate.filter(|gate| gate.report().is_open());
+            let evidence = Evidence {
+                pulse,
+                is_open: gate.is_some(),
+                is_leased: gate.is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
+                granted_ago_ms: pulse.and_then(|pulse| pulse.granted_at).map(|at| millis_between(at, now)),
+            };
+            observation::of(self.node, database, &evidence)
+        });
+        NextRun::Within((SAMPLE_PER_REPLICA * pulses.len() as u32).clamp(SHORTEST_SAMPLE, LONGEST_SAMPLE))
     }
 
-    async fn tell(&self, map: &MapHandle, peers: &Peers) {
-        loop {
-            sleep(TELL).await;
-            self.tell_once(map, peers).await;
-        }
-    }
-
-    async fn tell_once(&self, map: &MapHandle, peers: &Peers) {
+    async fn send_reports(&self, map: &MapHandle, peers: &Peers) {
         let reports = self.meter.lock().untold(&map.last_known(), unix_ms());
         if !reports.is_empty() && collector::submit(map, peers, &reports).await {
             self.meter.lock().told(&reports);
         }
     }
 
-    async fn keep_stamp(&self, map: &MapHandle) {
-        let mut has_failed = false;
-        loop {
-            sleep(STAMP).await;
-            let accounted_ms = self.meter.lock().accounted_until(&map.last_known(), unix_ms());
-            let written = self.stamp.write(accounted_ms).await;
-            if let (Err(error), false) = (&written, has_failed) {
-                tracing::warn!(%error, "the time cannot be stored; a stop of all nodes would be counted as too long");
-            }
-            has_failed = written.is_err();
+    async fn write_stamp(&self, map: &MapHandle, has_failed: &mut bool) -> TaskResult {
+        let accounted_ms = self.meter.lock().accounted_until(&map.last_known(), unix_ms());
+        let written = self.stamp.write(accounted_ms).await;
+        if let Err(error) = &written
+            && !*has_failed
+        {
+            tracing::warn!(%error, "the time cannot be stored; a stop of all nodes would be counted as too long");
         }
+        *has_failed = written.is_err();
+        written?;
+        Ok(NextRun::OnTrigger)
     }
 }

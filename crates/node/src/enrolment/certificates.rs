@@ -9,6 +9,7 @@ use quorate_clock::unix_ms;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_proxy::ClientTls;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, waiting};
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
 use quorate_transport::certificate::CertificateFacts;
 use quorate_transport::files::Secrecy;
@@ -18,11 +19,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A cluster whose authority is the operator's has no key to find.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// Neither the voters nor the loaded certificate announce their changes.
+const POLL: Duration = Duration::from_millis(250);
+const SEARCH_BACKOFF: Backoff = Backoff::new(POLL, LONGEST_PAUSE);
 /// A certificate that cannot be renewed is warned of this long before its end.
 const WARN_BEFORE_S: u64 = 30 * 24 * 3600;
 /// With fewer voters, every node holds the authority's key.
@@ -70,41 +75,66 @@ fn usable_for(validity: Range<u64>, now: u64) -> u64 {
 }
 
 impl CertificateKeeper {
-    /// Runs until it is dropped.
-    pub async fn run(self) {
-        tokio::join!(self.keep_certificate(), self.keep_authority_key(), self.keep_client_pair());
+    pub fn start(self, stop: &CancellationToken) {
+        let keeper = Arc::new(self);
+        let task =
+            |name, period| Task::new(name).every(period).backoff(Backoff::new(period, period)).until(stop);
+        task("membership.renew_certificate", TICK)
+            .repeat((keeper.clone(), Instant::now(), None), |(keeper, next_attempt, error)| {
+                Box::pin(keeper.keep_certificate(next_attempt, error))
+            })
+            .spawn();
+        task("membership.hold_ca_key", POLL)
+            .repeat((keeper.clone(), BTreeSet::new(), SEARCH_BACKOFF), |(keeper, holders, backoff)| {
+                Box::pin(keeper.keep_authority_key(holders, backoff))
+            })
+            .spawn();
+        if let Some(tls) = keeper.client_tls.clone().filter(|_| keeper.needs_client_pair) {
+            Task::new("membership.sign_client_pair")
+                .woken_by("timer")
+                .until(stop)
+                .repeat((keeper, tls, None, SEARCH_BACKOFF), |(keeper, tls, made_for, backoff)| {
+                    Box::pin(keeper.keep_client_pair(tls, made_for, backoff))
+                })
+                .spawn();
+        }
     }
 
-    async fn keep_certificate(&self) {
-        let mut next_attempt = Instant::now();
-        let mut renewal_error = None;
-        loop {
-            let mut unusable = self.reload().await.err();
-            let CertificateFacts { not_before, not_after: end, .. } = self.link.identity.certificate();
-            let left_s = usable_for(not_before..end, unix_ms() / 1000);
-            record_certificate_end(end);
-            if left_s > self.lifetime_s / 3 && self.unnamed_host().is_none() {
-                renewal_error = None;
-            } else if unusable.is_none() && Instant::now() >= next_attempt {
-                // A node whose clock is far ahead finds each new certificate due again.
-                next_attempt = Instant::now() + Duration::from_secs(left_s / 100).clamp(TICK, LONGEST_PAUSE);
-                renewal_error = self.renew().await.err();
-                unusable = self.reload().await.err();
-            }
-            let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
-                let (from, to) = (iso8601(not_before * 1000), iso8601(end * 1000));
-                let state = if left_s == 0 { "is not valid now" } else { "expires soon" };
-                format!("this node's certificate {state} ({from} to {to}) and cannot be renewed: {error:#}")
-            });
-            let unusable = unusable.map(|error| format!("{error:#}")).or(self.unusable_for_clients().await);
-            let warning =
-                unusable.map(|why| format!("the changed certificate files are not used: {why}")).or(ending);
-            if let Some(text) = warning.as_ref().filter(|_| warning != *self.warning.borrow()) {
-                tracing::warn!("{text}");
-            }
-            self.warning.send_replace(warning);
-            sleep(TICK).await;
+    #[deprecated(note = "use `start`")]
+    pub async fn run(self) {
+        crate::scoped::until_dropped(CancellationToken::new(), |stop| self.start(stop)).await;
+    }
+
+    async fn keep_certificate(
+        &self,
+        next_attempt: &mut Instant,
+        renewal_error: &mut Option<anyhow::Error>,
+    ) -> TaskResult {
+        let mut unusable = self.reload().await.err();
+        let CertificateFacts { not_before, not_after: end, .. } = self.link.identity.certificate();
+        let left_s = usable_for(not_before..end, unix_ms() / 1000);
+        record_certificate_end(end);
+        if left_s > self.lifetime_s / 3 && self.unnamed_host().is_none() {
+            *renewal_error = None;
+        } else if unusable.is_none() && Instant::now() >= *next_attempt {
+            // A node whose clock is far ahead finds each new certificate due again.
+            *next_attempt = Instant::now() + Duration::from_secs(left_s / 100).clamp(TICK, LONGEST_PAUSE);
+            *renewal_error = self.renew().await.err();
+            unusable = self.reload().await.err();
         }
+        let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
+            let (from, to) = (iso8601(not_before * 1000), iso8601(end * 1000));
+            let state = if left_s == 0 { "is not valid now" } else { "expires soon" };
+            format!("this node's certificate {state} ({from} to {to}) and cannot be renewed: {error:#}")
+        });
+        let unusable = unusable.map(|error| format!("{error:#}")).or(self.unusable_for_clients().await);
+        let warning =
+            unusable.map(|why| format!("the changed certificate files are not used: {why}")).or(ending);
+        if let Some(text) = warning.as_ref().filter(|_| warning != *self.warning.borrow()) {
+            tracing::warn!("{text}");
+        }
+        self.warning.send_replace(warning.clone());
+        warning.map_or(Ok(NextRun::OnTrigger), |warning| Err(warning.into()))
     }
 
     /// The advertised host, if the certificate lacks it, as after a change of address.
@@ -153,22 +183,24 @@ impl CertificateKeeper {
 
     /// Strangers reach the ports of clients and operators, so those get a key that opens nothing between nodes. It lives in
     /// memory, as long as the node's certificate. While nobody can sign it, the node's own pair serves.
-    async fn keep_client_pair(&self) {
-        let Some(tls) = self.client_tls.as_ref().filter(|_| self.needs_client_pair) else { return };
-        let (mut made_for, mut pause, mut next_attempt) = (None, TICK / 4, Instant::now());
-        loop {
-            let own = Some(self.link.identity.certificate());
-            if made_for != own && Instant::now() >= next_attempt {
-                let pair = self.client_pair().await;
-                made_for = own.filter(|_| pair.is_some());
-                if let Err(error) = tls.stand_in(pair.as_deref()) {
-                    tracing::warn!(%error, "clients are shown the node's own certificate");
-                }
-                pause = if pair.is_some() { TICK / 4 } else { (pause * 3 / 2).min(LONGEST_PAUSE) };
-                next_attempt = Instant::now() + pause;
+    async fn keep_client_pair(
+        &self,
+        tls: &ClientTls,
+        made_for: &mut Option<CertificateFacts>,
+        backoff: &mut Backoff,
+    ) -> TaskResult {
+        let own = Some(self.link.identity.certificate());
+        if *made_for != own {
+            let pair = self.client_pair().await;
+            tls.stand_in(pair.as_deref())
+                .map_err(|error| format!("clients are shown the node's own certificate: {error}"))?;
+            *made_for = own.filter(|_| pair.is_some());
+            if pair.is_none() {
+                return Ok(NextRun::Within(backoff.next_delay()));
             }
-            sleep(TICK / 4).await;
+            backoff.reset();
         }
+        Ok(NextRun::Within(POLL))
     }
 
     /// A certificate and its key, as PEM.
@@ -178,25 +210,18 @@ impl CertificateKeeper {
         Some(self.link.first_reply(&key_holders(&self.link, &self.map), &request).await? + &key.pem())
     }
 
-    async fn keep_authority_key(&self) {
-        let (mut pause, mut next_attempt, mut known) = (TICK, Instant::now(), BTreeSet::new());
-        loop {
-            let holders = key_holders(&self.link, &self.map);
-            if holders != known {
-                (pause, next_attempt, known) = (TICK / 4, Instant::now(), holders);
+    async fn keep_authority_key(&self, holders: &mut BTreeSet<NodeId>, backoff: &mut Backoff) -> TaskResult {
+        let change = async {
+            while key_holders(&self.link, &self.map) == *holders {
+                sleep(POLL).await;
             }
-            if Instant::now() >= next_attempt {
-                if let Err(error) = self.move_authority_key(&known).await {
-                    tracing::warn!(
-                        error = format!("{error:#}"),
-                        "the authority's key could not be passed on"
-                    );
-                }
-                next_attempt = Instant::now() + pause;
-                pause = (pause * 3 / 2).min(LONGEST_PAUSE);
-            }
-            sleep(TICK / 4).await;
+        };
+        if waiting("other voters", timeout(backoff.next_delay(), change)).await.is_ok() {
+            *holders = key_holders(&self.link, &self.map);
+            backoff.reset();
         }
+        self.move_authority_key(holders).await.context("the authority's key could not be passed on")?;
+        Ok(NextRun::Within(Duration::ZERO))
     }
 
     async fn move_authority_key(&self, holders: &BTreeSet<NodeId>) -> anyhow::Result<()> {

@@ -4,14 +4,20 @@
 use super::link::EnrolmentLink;
 use super::wire::GreetNode;
 use crate::directory::stored::StoredMembers;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_ring::Ring;
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once, waiting};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 const TICK: Duration = Duration::from_millis(250);
 /// For a node that is suspected, or has not heard this node's address yet.
@@ -40,43 +46,82 @@ struct Contact {
     error: Option<String>,
 }
 
+/// The node that has answered, and the generation that it was told.
+type GreetingOutcome = anyhow::Result<(NodeId, u64)>;
+
+#[derive(Default)]
+struct GreetingState {
+    contacts: BTreeMap<String, Contact>,
+    greetings: FuturesUnordered<BoxFuture<'static, (GreetingOutcome, String)>>,
+    members: watch::Sender<StoredMembers>,
+}
+
 impl Greeter {
-    /// Runs until it is dropped.
-    pub async fn run(self) {
-        tokio::join!(self.greet_all(), self.keep_stored());
+    pub fn start(self, stop: &CancellationToken) {
+        let state = GreetingState::default();
+        let members = state.members.subscribe();
+        // The greetings must go on while the disk hangs, so another task writes.
+        Task::new("membership.store_addresses")
+            .on_change("addresses", members.clone())
+            .min_pause(TICK)
+            .backoff(Backoff::new(TICK, STORE_PAUSE))
+            .until(stop)
+            .repeat((members, self.data_dir.clone()), |(members, data_dir)| {
+                let now = members.borrow().clone();
+                Box::pin(store(now, data_dir.clone()))
+            })
+            .spawn();
+        Task::new("membership.greet")
+            .every(TICK)
+            .woken_by("answer")
+            .until(stop)
+            .repeat((self, state), |(greeter, state)| Box::pin(greeter.greet_due(state)))
+            .spawn();
     }
 
-    async fn greet_all(&self) {
-        let mut contacts: BTreeMap<String, Contact> = BTreeMap::new();
-        let mut greetings = JoinSet::new();
-        loop {
-            self.link.directory.follow(self.map.last_known());
-            let intervals = self.intervals(&contacts);
-            contacts.retain(|address, contact| contact.in_flight || intervals.contains_key(address));
-            for (address, interval) in intervals {
-                let contact = contacts.entry(address.clone()).or_default();
-                let is_due = !contact.in_flight && contact.ended.is_none_or(|at| at.elapsed() >= interval);
-                if is_due && greetings.len() < GREETINGS_AT_ONCE {
-                    contact.in_flight = true;
-                    let link = self.link.clone();
-                    greetings.spawn(async move { (greet(&link, &address).await, address) });
-                }
-            }
-            let (outcome, address) = tokio::select! {
-                Some(Ok(ended)) = greetings.join_next() => ended,
-                () = tokio::time::sleep(TICK) => continue,
-            };
-            let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
+    #[deprecated(note = "use `start`")]
+    pub async fn run(self) {
+        crate::scoped::until_dropped(CancellationToken::new(), |stop| self.start(stop)).await;
+    }
+
+    async fn greet_due(&self, state: &mut GreetingState) -> TaskResult {
+        let GreetingState { contacts, greetings, members } = state;
+        self.link.directory.follow(self.map.last_known());
+        members.send_if_modified(|known| std::mem::replace(known, self.link.directory.stored()) != *known);
+        let intervals = self.intervals(contacts);
+        contacts.retain(|address, contact| contact.in_flight || intervals.contains_key(address));
+        for (address, interval) in intervals {
             let contact = contacts.entry(address.clone()).or_default();
-            if let Some(error) = error.as_ref().filter(|_| error != contact.error) {
-                tracing::info!(address, error, "no node answers a greeting");
+            let is_due = !contact.in_flight && contact.ended.is_none_or(|at| at.elapsed() >= interval);
+            if is_due && greetings.len() < GREETINGS_AT_ONCE {
+                contact.in_flight = true;
+                greetings.push(self.begin_greeting(address));
             }
-            if let Some((node, _)) = outcome.as_ref().ok().filter(|now| Some(**now) != contact.greeted) {
-                self.warn_of_stranger(&address, *node);
-            }
-            *contact =
-                Contact { in_flight: false, ended: Some(Instant::now()), greeted: outcome.ok(), error };
         }
+        let (outcome, address) =
+            match waiting("an answer", tokio::time::timeout(TICK, greetings.next())).await {
+                Ok(Some(ended)) => ended,
+                Ok(None) => return Ok(NextRun::OnTrigger),
+                Err(_) => return Ok(NextRun::Within(Duration::ZERO)),
+            };
+        let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
+        let contact = contacts.entry(address.clone()).or_default();
+        if let Some(error) = error.as_ref().filter(|_| error != contact.error) {
+            tracing::info!(address, error, "no node answers a greeting");
+        }
+        if let Some((node, _)) = outcome.as_ref().ok().filter(|now| Some(**now) != contact.greeted) {
+            self.warn_of_stranger(&address, *node);
+        }
+        *contact = Contact { in_flight: false, ended: Some(Instant::now()), greeted: outcome.ok(), error };
+        Ok(NextRun::Within(Duration::ZERO))
+    }
+
+    fn begin_greeting(&self, address: String) -> BoxFuture<'static, (GreetingOutcome, String)> {
+        let link = self.link.clone();
+        let to = address.clone();
+        let greeting =
+            AbortOnDropHandle::new(spawn_once("membership.greet", async move { greet(&link, &to).await }));
+        Box::pin(async move { (greeting.await.unwrap_or_else(|error| Err(error.into())), address) })
     }
 
     /// Machines that get their addresses from DHCP may have exchanged them.
@@ -115,22 +160,14 @@ impl Greeter {
         }
         intervals
     }
+}
 
-    /// Apart from the greetings, which must go on while the disk hangs.
-    async fn keep_stored(&self) {
-        let mut written = StoredMembers::default();
-        loop {
-            let (now, data_dir) = (self.link.directory.stored(), self.data_dir.clone());
-            if now != written {
-                match tokio::task::spawn_blocking(move || now.store(&data_dir).map(|()| now)).await {
-                    Ok(Ok(stored)) => written = stored,
-                    // The disk monitor reports the cause.
-                    _ => tokio::time::sleep(STORE_PAUSE).await,
-                }
-            }
-            tokio::time::sleep(TICK).await;
-        }
+async fn store(members: StoredMembers, data_dir: PathBuf) -> TaskResult {
+    // The first run may precede the greeter's, and must not erase what is stored.
+    if members != StoredMembers::default() {
+        tokio::task::spawn_blocking(move || members.store(&data_dir)).await??;
     }
+    Ok(NextRun::OnTrigger)
 }
 
 async fn greet(link: &EnrolmentLink, address: &str) -> anyhow::Result<(NodeId, u64)> {

@@ -13,6 +13,7 @@ use quorate_clock::unix_ms;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_ring::Ring;
+use quorate_tasks::spawn_once;
 use quorate_transport::authority::{Authority, CA_KEY_FILE, SigningRequest};
 use quorate_transport::certificate::{CertificateFacts, fingerprint};
 use quorate_transport::enrolment::EnrolmentHandler;
@@ -93,7 +94,7 @@ impl EnrolmentService {
                 link.directory.merge(AddressBook { nodes: [(node, own)].into(), ..AddressBook::default() });
                 // The node has just started, so its name may have a new address.
                 let directory = link.directory.clone();
-                tokio::spawn(async move { directory.resolve(&address).await });
+                spawn_once("membership.resolve", async move { directory.resolve(&address).await });
                 Ok(reply.with(link.directory.stored().book))
             }
             IncomingEnrolment::Addresses { reply, .. } => Ok(reply.with(link.directory.stored().book)),

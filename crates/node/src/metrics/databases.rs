@@ -15,11 +15,13 @@ use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap,
 use quorate_proxy::{Gates, SessionControl, TRANSACTION_BOUNDS_US};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::PrimaryFigures;
+use quorate_tasks::{NextRun, Task, TaskResult, progress, waiting};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// By how much the timers of the threads that send heartbeats were late, at worst, in the last minute.
 const HEARTBEAT_LATE: &str = "quorate_heartbeat_late_seconds";
@@ -194,8 +196,24 @@ impl DatabaseMetrics {
         })
     }
 
+    pub fn start(self: &Arc<Self>, stop: &CancellationToken) {
+        Task::new("metrics.sample_gates")
+            .every(SAMPLE)
+            .until(stop)
+            .repeat((self.clone(), VecDeque::new(), Instant::now()), |(metrics, late, sampled)| {
+                Box::pin(metrics.sample(late, sampled))
+            })
+            .spawn();
+        Task::new("metrics.query_primaries")
+            .woken_by("scrape")
+            .until(stop)
+            .repeat(self.clone(), |metrics| Box::pin(metrics.ask_primaries()))
+            .spawn();
+    }
+
+    #[deprecated(note = "use `start`")]
     pub async fn follow(self: Arc<Self>) {
-        tokio::join!(self.sample(), self.ask_primaries());
+        crate::scoped::until_dropped(CancellationToken::new(), |stop| self.start(stop)).await;
     }
 
     /// A primary that is cut off keeps its gate open, but lets no result pass.
@@ -204,36 +222,31 @@ impl DatabaseMetrics {
         gate.is_some_and(|gate| gate.is_leased() || self.agent.has_lease_fallback(database))
     }
 
-    async fn sample(&self) {
-        let (mut late, mut sampled) = (VecDeque::new(), Instant::now());
-        loop {
-            sleep(SAMPLE).await;
-            let passed = std::mem::replace(&mut sampled, Instant::now()).elapsed();
-            late.push_front(passed.saturating_sub(SAMPLE));
-            late.truncate(LATE_SAMPLES);
-            gauge!(HEARTBEAT_LATE).set(late.iter().max().map_or(0.0, Duration::as_secs_f64));
-            let (map, mut open_for) = (self.context.map(), self.open_for.lock());
-            let count = |database: &Database| {
-                // A daemon that was suspended has served nobody meanwhile.
-                let more = if self.is_open(database.id) { passed.min(2 * SAMPLE) } else { Duration::ZERO };
-                (database.id, open_for.get(&database.id).copied().unwrap_or_default() + more)
-            };
-            *open_for = map.databases.on_node(self.context.node()).map(count).collect();
-        }
+    async fn sample(&self, late: &mut VecDeque<Duration>, sampled: &mut Instant) -> TaskResult {
+        let passed = std::mem::replace(sampled, Instant::now()).elapsed();
+        late.push_front(passed.saturating_sub(SAMPLE));
+        late.truncate(LATE_SAMPLES);
+        gauge!(HEARTBEAT_LATE).set(late.iter().max().map_or(0.0, Duration::as_secs_f64));
+        let map = self.context.map();
+        let mut open_for = self.open_for.lock();
+        let count = |database: &Database| {
+            // A daemon that was suspended has served nobody meanwhile.
+            let more = if self.is_open(database.id) { passed.min(2 * SAMPLE) } else { Duration::ZERO };
+            (database.id, open_for.get(&database.id).copied().unwrap_or_default() + more)
+        };
+        *open_for = map.databases.on_node(self.context.node()).map(count).collect();
+        Ok(NextRun::OnTrigger)
     }
 
-    async fn ask_primaries(&self) {
-        loop {
-            self.scraped.notified().await;
-            let mut figures = BTreeMap::new();
-            for instance in self.agent.instances().iter().filter(|instance| self.is_open(instance.database()))
-            {
-                figures
-                    .extend(instance.primary_figures().await.ok().map(|found| (instance.database(), found)));
-            }
-            *self.figures.lock() = figures;
-            sleep(FIGURES_PAUSE).await;
+    async fn ask_primaries(&self) -> TaskResult {
+        waiting("a scrape", self.scraped.notified()).await;
+        let mut figures = BTreeMap::new();
+        for instance in self.agent.instances().iter().filter(|instance| self.is_open(instance.database())) {
+            figures.extend(instance.primary_figures().await.ok().map(|found| (instance.database(), found)));
+            progress();
         }
+        *self.figures.lock() = figures;
+        Ok(NextRun::Within(FIGURES_PAUSE))
     }
 
     pub fn render(self: &Arc<Self>) -> String {

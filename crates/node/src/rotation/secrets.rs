@@ -4,11 +4,13 @@ use crate::admin::checks::{KEY_FACT, PASSWORD_FACT};
 use crate::config::{Config, hex};
 use parking_lot::Mutex;
 use quorate_model::Facts;
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use quorate_transport::authority::NodeKey;
 use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 const PASSWORD_CHECK: Duration = Duration::from_secs(1);
 
@@ -51,24 +53,30 @@ impl NodeSecrets {
         }
     }
 
-    /// Takes a password that somebody else has written into its file. Runs until it is dropped.
+    /// Takes a password that somebody else has written into its file.
+    pub fn password_task(self: Arc<Self>, config: Arc<Config>, stop: &CancellationToken) -> TaskFuture {
+        Task::new("admin.read_password_file")
+            .every(PASSWORD_CHECK)
+            .backoff(Backoff::new(PASSWORD_CHECK, PASSWORD_CHECK))
+            .until(stop)
+            .repeat(None, move |logged| Box::pin(self.clone().read_password(config.clone(), logged)))
+    }
+
+    #[deprecated(note = "use `password_task`")]
     pub async fn follow_password_file(self: Arc<Self>, config: Arc<Config>) {
-        let mut told = None;
-        loop {
-            tokio::time::sleep(PASSWORD_CHECK).await;
-            let (secrets, config) = (self.clone(), config.clone());
-            let read = move || {
-                let _step = secrets.pending.lock();
-                config.admin_password().map(|password| secrets.set_password(password))
-            };
-            let failure = tokio::task::spawn_blocking(read)
-                .await
-                .ok()
-                .and_then(|read| Some(format!("{:#}", read.err()?)));
-            if let Some(why) = failure.as_ref().filter(|_| failure != told) {
-                tracing::warn!("the admin password stays as it was: {why}");
-            }
-            told = failure;
+        self.password_task(config, &CancellationToken::new()).await;
+    }
+
+    async fn read_password(self: Arc<Self>, config: Arc<Config>, logged: &mut Option<String>) -> TaskResult {
+        let read = move || {
+            let _step = self.pending.lock();
+            config.admin_password().map(|password| self.set_password(password))
+        };
+        let failure = tokio::task::spawn_blocking(read).await?.err().map(|error| format!("{error:#}"));
+        if let Some(why) = failure.as_ref().filter(|_| failure != *logged) {
+            tracing::warn!("the admin password stays as it was: {why}");
         }
+        logged.clone_from(&failure);
+        failure.map_or(Ok(NextRun::OnTrigger), |why| Err(why.into()))
     }
 }

@@ -1,0 +1,100 @@
+//! `SHOW TASKS`: the background tasks of all nodes.
+
+use super::StatementSpec;
+use crate::context::AdminContext;
+use crate::fleet::inspect_all;
+use crate::inspection::{Inspected, Inspection};
+use crate::problems::tasks::of_tasks;
+use crate::problems::{Problem, ProblemSubject};
+use crate::result::ResultValue::Null;
+use crate::result::{Column, ResultRow, boolean, int, text};
+use crate::statement::StatementContext;
+use crate::tasks::{NodeTasks, TaskRow};
+use quorate_model::{NodeId, PartitionMap, SqlError};
+use std::collections::BTreeMap;
+
+pub const SPEC: StatementSpec = show!(
+    "TASKS",
+    VIEWER,
+    COLUMNS,
+    show_tasks,
+    "lists each node's background tasks with their last results, the worst first; works without a leader"
+);
+
+const COLUMNS: &[Column] = &[
+    text("node", "The node's name."),
+    text("task", "The task's name. NULL in the one row of a node that does not answer, or runs release 0.9."),
+    text(
+        "state",
+        "ok, retrying, failing (for 30 s), stuck, panicked (in the last 15 minutes), or no answer.",
+    ),
+    text("subject", "The id of the replica, database or peer that the task is for, or NULL."),
+    text("database", "The name of the subject's database, or NULL."),
+    boolean("critical", "Whether the task's end ends the daemon."),
+    text(
+        "activity",
+        "idle, running, waiting and for what, or ended for work that is listed only for its panic.",
+    ),
+    text("triggers", "What makes it run."),
+    int("runs", "The runs that have ended."),
+    int("failures", "The runs that have failed."),
+    int("last_run_ms", "The time since the last run ended, or NULL if none has."),
+    text("last_result", "ok or the error of that run, or NULL."),
+    int("panics", "The panics of all tasks of this name since the daemon started."),
+    text("last_panic", "The message of the last panic, or NULL."),
+];
+
+async fn ask_nodes(context: &dyn AdminContext, only_problems: bool) -> BTreeMap<NodeId, NodeTasks> {
+    let read = |answer| if let Inspected::Tasks(report) = answer { Some(report.0) } else { None };
+    inspect_all(context, Inspection::Tasks { only_problems }, read).await
+}
+
+/// A node that does not answer has a problem of its own.
+pub(super) async fn task_problems(context: &dyn AdminContext, map: &PartitionMap) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (node, report) in ask_nodes(context, true).await {
+        let subject = ProblemSubject::Node(map.name_of(node));
+        problems.extend(of_tasks(&report).into_iter().map(|kind| Problem::new(subject.clone(), kind)));
+    }
+    problems
+}
+
+async fn show_tasks(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
+    let map = session.context.map();
+    let mut reports = ask_nodes(session.context.as_ref(), false).await;
+    let mut rows = Vec::new();
+    for node in map.nodes.values() {
+        let name = node.name.as_str();
+        let Some(report) = reports.remove(&node.id) else {
+            let mut row = vec![name.into(), Null, "no answer".into()];
+            row.resize(COLUMNS.len(), Null);
+            rows.push(row);
+            continue;
+        };
+        if report.omitted > 0 {
+            session.notice(format!("{name} has {} more tasks, none in a worse state", report.omitted)).await;
+        }
+        rows.extend(report.rows.into_iter().map(|task| row(name, task)));
+    }
+    Ok(rows)
+}
+
+fn row(node: &str, task: TaskRow) -> ResultRow {
+    let last_result = task.last_error.or(task.last_run_ms.map(|_| "ok".to_owned()));
+    vec![
+        node.into(),
+        task.name.into(),
+        task.verdict.name().into(),
+        task.subject.into(),
+        task.database.into(),
+        task.is_critical.into(),
+        task.activity.into(),
+        task.triggers.into(),
+        task.runs.into(),
+        task.failures.into(),
+        task.last_run_ms.into(),
+        last_result.into(),
+        task.panics.into(),
+        task.last_panic.into(),
+    ]
+}
