@@ -8,6 +8,7 @@ mod names;
 mod phases;
 mod rules;
 pub mod sources;
+mod spawns;
 
 use crate::job_table::JobTable;
 use crate::workspace;
@@ -23,6 +24,7 @@ pub fn run() -> anyhow::Result<()> {
         names::duplicates(&sources),
         phases::named_by_management(&sources),
         rules::problems(&sources),
+        spawns::unsupervised(&sources),
         jobs::problems(&JobTable::read()?, &sources, |path| root.join(path).exists()),
         links::dead(&sources, |path| root.join(path).exists()),
     ]
