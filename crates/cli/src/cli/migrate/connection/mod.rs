@@ -5,6 +5,7 @@
 
 mod authentication;
 mod connect;
+mod dump_queries;
 mod kerberos;
 mod parameters;
 mod relay;

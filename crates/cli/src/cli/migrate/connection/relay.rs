@@ -3,6 +3,7 @@
 
 use super::authentication::CLEARTEXT;
 use super::connect::connect;
+use super::dump_queries::relay_dump;
 use super::parameters::LoginParameters;
 use super::settings::LoginSettings;
 use super::wire::{MAX_MESSAGE_BYTES, read_startup, receive, send};
@@ -25,6 +26,7 @@ pub struct ProgramRelay {
     listener: TcpListener,
     password: String,
     settings: LoginSettings,
+    is_dump: bool,
 }
 
 impl ProgramRelay {
@@ -41,7 +43,8 @@ impl ProgramRelay {
         }
         command.args(["--no-password", "--dbname", &place.url()]);
         command.env("PGPASSWORD", &password).env("PGSSLMODE", "disable").env("PGGSSENCMODE", "disable");
-        Ok(ProgramRelay { listener, password, settings })
+        let is_dump = std::path::Path::new(command.as_std().get_program()).ends_with("pg_dump");
+        Ok(ProgramRelay { listener, password, settings, is_dump })
     }
 
     /// Runs until it is dropped, or until the listener fails.
@@ -87,6 +90,9 @@ impl ProgramRelay {
             }
         };
         send(&mut program, &server.greeting).await?;
+        if self.is_dump {
+            return Ok(relay_dump(program, server.stream).await?);
+        }
         copy_bidirectional_with_sizes(&mut program, &mut server.stream, MAX_MESSAGE_BYTES, MAX_MESSAGE_BYTES)
             .await?;
         Ok(())
