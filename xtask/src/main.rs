@@ -25,7 +25,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   soak [PART]          the repetitions of those tests, which take hours
                        both skip jobs that have passed with the same inputs, unless PART or --again is given
   lint                 formatting, clippy, rustdoc, dependencies, and `check`
-  check                layers, module cycles, type names, safety rules, the table of jobs, links
+  check                layers, module cycles, type names, safety rules, the table of jobs, links, public items
+  record-api           list the public items of the previous release, for `check`
   docs                 regenerate the reference";
 
 fn main() -> ExitCode {
@@ -52,6 +53,7 @@ fn run(arguments: &[&str]) -> anyhow::Result<()> {
         ["lint"] => test::part("lint", None),
         ["check" | "edges"] => check::run(),
         ["docs"] => test::regenerate_docs(),
+        ["record-api"] => check::api::record(),
         ["help" | "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())

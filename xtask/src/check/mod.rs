@@ -1,5 +1,6 @@
 //! Checks of the repository's structure. Each is a pure function from sources to a list of problems.
 
+pub mod api;
 mod crates;
 mod jobs;
 mod links;
@@ -18,6 +19,7 @@ pub fn run() -> anyhow::Result<()> {
     let sources = sources::read(&root)?;
     let edges = crates::of_workspace()?;
     let problems = [
+        api::problems(&root, &sources)?,
         crates::wrong(&edges),
         crates::not_unified(&edges),
         modules::cycles(&sources),
