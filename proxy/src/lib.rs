@@ -65,7 +65,7 @@ pub use neighbours::{OtherRegion, ProxyPeers};
 pub use pool::PoolRow;
 pub use quorate_sql as sql;
 pub use rpc::{ProxyRequest, ProxyResponse};
-pub use server_agent::{ServerAgent, ServerAnswer, helpers_of, revokes_login};
+pub use server_agent::{POSSIBLE_REVOCATION, ServerAgent, ServerAnswer, helpers_of, revokes_login};
 pub use session::commit_outcome::LOST_ANSWERS;
 pub use session::tickets::{GrantOwnerCheck, LOGIN_LIFE, TICKET_LIFE};
 pub use session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter, SessionGrant};

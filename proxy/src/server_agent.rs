@@ -1,7 +1,7 @@
 //! The part of the node that acts for logical servers, as sessions see it.
 
 use crate::gate::queries::RoleRecord;
-pub use crate::protocol::server_statements::{ServerAnswer, revokes_login};
+pub use crate::protocol::server_statements::{POSSIBLE_REVOCATION, ServerAnswer, revokes_login};
 use crate::route::Target;
 use crate::sql::server::RewriteHelpers;
 use quorate_model::tenants::HAS_HELPERS;

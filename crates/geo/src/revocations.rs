@@ -8,7 +8,7 @@ use crate::wire::{AwaitLogins, RegionRefusal};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{PartitionMap, Server, ServerId, SqlError};
 use quorate_proxy::route::Target;
-use quorate_proxy::{ServerAnswer, revokes_login};
+use quorate_proxy::{POSSIBLE_REVOCATION, ServerAnswer, revokes_login};
 use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
 use tokio::time::timeout;
@@ -22,8 +22,15 @@ fn logins_of(map: &PartitionMap, server: &Server) -> (u64, Fingerprint) {
 /// Spreads a session's changes in the region that owns its database.
 pub async fn spread(node: &GeoNode, by: Target, mentioned: Vec<String>) -> ServerAnswer {
     let server = by.server;
-    let revokes = revokes_login(&mentioned);
+    let logins = || {
+        let map = node.link.known();
+        map.servers.get(&server).map(|server| logins_of(&map, server))
+    };
+    let logins_before = logins();
+    let is_certain = revokes_login(&mentioned);
+    let is_possible = mentioned.iter().any(|name| name == POSSIBLE_REVOCATION);
     let mut answer = node.parts.tenancy.spread(by, mentioned).await;
+    let revokes = is_certain || is_possible && logins() != logins_before;
     if revokes && let Some(warning) = node.link.await_follower(server).await {
         warning.write(&mut answer.notices);
     }

@@ -16,7 +16,8 @@ use quorate_model::{Database, NodeId, PartitionMap, ServerId, SqlError};
 use quorate_proxy::codec::gate_message::{GateHandshake, understands};
 use quorate_proxy::route::{PrimaryLocation, Target, locate_primary};
 use quorate_proxy::{
-    OtherRegion, ProxyRequest, ProxyResponse, RoleRecord, ServerAgent, ServerAnswer, revokes_login,
+    OtherRegion, POSSIBLE_REVOCATION, ProxyRequest, ProxyResponse, RoleRecord, ServerAgent, ServerAnswer,
+    revokes_login,
 };
 use quorate_transport::{PeerProtocol, PeerStream, StreamKind, encode};
 use std::sync::Arc;
@@ -135,7 +136,7 @@ impl ServerAgent for SessionForwarder {
         let Some(remote) = self.remote(by.database) else {
             return crate::revocations::spread(&self.0, by, mentioned).await;
         };
-        let revokes = revokes_login(&mentioned);
+        let revokes = revokes_login(&mentioned) || mentioned.iter().any(|name| name == POSSIBLE_REVOCATION);
         let answer =
             statement_answer(remote.ask(SpreadRoles { user: by.user, mentioned }, STATEMENT_LIMIT).await);
         // The change itself has been committed.

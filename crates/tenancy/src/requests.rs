@@ -35,6 +35,8 @@ pub enum TenancyRequest {
     SetOwner {
         role: String,
     },
+    /// The reply has a warning if a login has changed since the last sync. Since 0.10.
+    ChangedLogins,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

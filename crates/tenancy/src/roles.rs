@@ -10,7 +10,7 @@ mod login;
 mod steps;
 
 pub use held::{ROLE_LENDER, foreign_role, with_dependents};
-pub use login::check_login;
+pub use login::{check_login, has_changed_logins};
 
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver};

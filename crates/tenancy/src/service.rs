@@ -41,6 +41,11 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
                 error: None,
             });
         }
+        TenancyRequest::ChangedLogins => {
+            let has_changed = roles::has_changed_logins(tenancy, id).await.map_err(SqlError::unavailable)?;
+            let warning = has_changed.then(|| SqlError::warning("a login has changed"));
+            return Ok(Outcome { warnings: Vec::from_iter(warning), error: None });
+        }
         TenancyRequest::Run { user, statement } => (Some(user), statement),
         TenancyRequest::SetOwner { role } => (None, role),
     };

@@ -4,16 +4,20 @@ use crate::context::Tenancy;
 use crate::errors::Outcome;
 use crate::requests::{PATIENCE, TenancyRequest};
 use quorate_model::notice_tag::NoticeTag;
-use quorate_model::{Database, ServerId, SqlError};
-use quorate_proxy::revokes_login;
+use quorate_model::{Database, Feature, ServerId, SqlError};
 use quorate_proxy::route::Target;
+use quorate_proxy::{POSSIBLE_REVOCATION, revokes_login};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 const ALL_OTHERS: &str = "the server's other databases";
 
 pub async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Outcome {
-    let revokes = revokes_login(&mentioned);
+    let is_possible = mentioned.iter().any(|name| name == POSSIBLE_REVOCATION);
+    let revokes = revokes_login(&mentioned) || is_possible && may_have_changed_logins(tenancy, &by).await;
+    if !revokes && mentioned == [POSSIBLE_REVOCATION] {
+        return Outcome::default();
+    }
     let sets_password = mentioned.iter().any(|word| word == "password");
     if tenancy.map().servers.get(&by.server).is_none_or(|server| server.admin != by.user) {
         mentioned.clear();
@@ -56,6 +60,15 @@ pub async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -
         };
     }
     outcome
+}
+
+async fn may_have_changed_logins(tenancy: &Tenancy, by: &Target) -> bool {
+    // A node of release 0.9 cannot be asked, and would not check logins against the map either.
+    if !tenancy.map().supports(Feature::AccessControl) {
+        return false;
+    }
+    let answer = tenancy.ask(by.database, &TenancyRequest::ChangedLogins, Instant::now() + PATIENCE).await;
+    !answer.is_ok_and(|outcome| outcome.warnings.is_empty())
 }
 
 /// A database that has not synced refuses a revoked login all the same, if its primary's node has the current map.

@@ -121,6 +121,11 @@ impl Definitions {
         self.sources.push((index, source.into(), manner));
     }
 
+    /// Marks a function that may revoke a login, although its source is not analysed.
+    pub fn revoking_function(&mut self, oid: u32) {
+        self.add_effects(CatalogObject::Function(oid), AccessKind::Any, Effects::REVOKES);
+    }
+
     /// Adds a built-in function that is volatile or executes SQL, and returns whether it has effects.
     /// Functions with effects must be added before any expression.
     pub fn built_in(&mut self, oid: u32, name: &str) -> bool {

@@ -19,6 +19,12 @@ pub(super) fn may_revoke_login(source: &str) -> bool {
     has_revocation(source.as_bytes(), has_option, 0)
 }
 
+/// Whether a client's text may create a function that revokes a login.
+pub(super) fn defines_revocation(text: &[u8]) -> bool {
+    tokenize(text).any(|token| token.is("function|procedure"))
+        && may_revoke_login(&String::from_utf8_lossy(text))
+}
+
 fn has_revocation(code: &[u8], has_option: bool, depth: usize) -> bool {
     let tokens = Vec::from_iter(tokenize(code));
     let revokes = |statement: &[SqlToken<'_>]| match statement {

@@ -14,7 +14,9 @@ use tokio_postgres::{Client, Error};
 /// in PL/pgSQL count as a plain write, which their dynamic SQL would not show.
 const FUNCTIONS: &str = "SELECT p.oid, p.proname::text, l.lanname::text, p.provolatile = 'v', \
         CASE WHEN is_daemons THEN 'BEGIN DELETE FROM pg_authid; END' WHEN l.lanname IN ('sql', 'plpgsql') THEN p.prosrc END, \
-        p.prosqlbody::text, p.proargdefaults::text \
+        p.prosqlbody::text, p.proargdefaults::text, \
+        p.proname = 'quorate_roles' \
+            OR l.lanname NOT IN ('sql', 'plpgsql') AND p.prosrc ~* '(alter|drop)[[:space:]]+(role|user)' \
     FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang, \
         LATERAL (SELECT p.pronamespace = 'information_schema'::regnamespace AND p.proname <> 'quorate_extension') d (is_daemons) \
     WHERE p.oid >= 16384 AND (NOT is_daemons OR l.lanname = 'plpgsql')";
@@ -212,6 +214,9 @@ async fn read_functions(client: &Client, all: &mut Definitions) -> Result<(), Er
             _ => FunctionSource::Other,
         };
         all.function(oid, row.try_get(1)?, source);
+        if row.try_get(7)? {
+            all.revoking_function(oid);
+        }
         for column in [5, 6] {
             expression(all, CatalogObject::Function(oid), &[AccessKind::Any], row.try_get(column)?);
         }

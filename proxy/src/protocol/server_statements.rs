@@ -10,6 +10,10 @@ use std::collections::BTreeSet;
 /// Names that a session remembers until its transaction ends.
 const MAX_MENTIONED: usize = 4_096;
 
+/// Among the mentioned names, this one asks the primary whether a login has changed unseen. No role can have it.
+/// If it stands alone and no login has changed, there is nothing to spread.
+pub const POSSIBLE_REVOCATION: &str = "";
+
 /// What the session must do before a reply goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerTask {
@@ -64,6 +68,12 @@ pub struct ServerReplies {
     prepared: Vec<String>,
     /// One of so many next requests calls a function that may revoke a login.
     pub revoking_requests: usize,
+    /// The session has created such a function, which the proxy's catalog may lack yet.
+    has_revoking_function: bool,
+    /// The current transaction may revoke a login by a statement that the proxy has not seen.
+    may_revoke: bool,
+    /// The changes of the last statement have been spread.
+    has_spread: bool,
 }
 
 impl ServerReplies {
@@ -73,6 +83,7 @@ impl ServerReplies {
 
     pub fn on_rewrite(&mut self, found: &ServerRewrite) {
         self.has_blocks |= found.has_block;
+        self.has_revoking_function |= found.defines_revocation;
         self.has_revocations |= revokes_login(&found.mentioned);
         self.changes_database |= found.changes_database;
         let room = MAX_MENTIONED.saturating_sub(self.mentioned.len());
@@ -86,9 +97,10 @@ impl ServerReplies {
     /// `behind` is what has arrived after the message. After [`ServerReply::Wait`] the same message comes again.
     pub fn on_server_message(&mut self, message: &[u8], behind: &[u8]) -> ServerReply {
         let body = &message[HEADER_BYTES..];
-        if message[0] == b'Z' && self.revoking_requests > 0 && self.answer.is_none() {
-            self.revoking_requests -= 1;
-            self.assume_revocation();
+        if message[0] == b'Z' && self.answer.is_none() {
+            let has_spread = std::mem::take(&mut self.has_spread);
+            self.may_revoke |= !has_spread && (self.revoking_requests > 0 || self.has_revoking_function);
+            self.revoking_requests = self.revoking_requests.saturating_sub(1);
         }
         match message[0] {
             b'N' if field(body, b'M') == Some(format!("{NOTICE_PREFIX}{}", self.mark).as_bytes()) => {
@@ -98,17 +110,17 @@ impl ServerReplies {
             }
             b'E' => self.on_error(body),
             b'C' if self.has_failed => ServerReply::Unsound,
-            b'C' if body == b"PREPARE TRANSACTION\0" => self.on_prepare(message),
+            b'C' if body == b"PREPARE TRANSACTION\0" => self.on_prepare(),
             b'C' => {
                 let ends_with = |status| after_reports(behind).starts_with(&ready_for_query(status));
                 let is_chained = body == b"COMMIT\0" && ends_with(b'T');
                 self.on_complete(message, ends_with(b'I') || is_chained)
             }
-            b'Z' if body == b"I" && self.is_unspread => self.spread(),
+            b'Z' if body == b"I" && (self.is_unspread || self.may_revoke) => self.spread(),
             b'Z' => {
                 (self.announced, self.has_failed) = (None, false);
                 match self.answer.take() {
-                    Some(answer) => ServerReply::Other([&as_notices(answer), message].concat()),
+                    Some(answer) => ServerReply::Other(amend_reply(message, answer)),
                     None => ServerReply::Same,
                 }
             }
@@ -118,8 +130,16 @@ impl ServerReplies {
 
     /// Returns the names that were mentioned, if the session's statements may have changed its server.
     pub fn take_unspread(&mut self) -> Option<Vec<String>> {
-        std::mem::take(&mut self.is_unspread)
-            .then(|| std::mem::take(&mut self.mentioned).into_iter().collect())
+        let may_revoke = std::mem::take(&mut self.may_revoke);
+        if !std::mem::take(&mut self.is_unspread) {
+            return may_revoke.then(|| vec![POSSIBLE_REVOCATION.to_owned()]);
+        }
+        let mut mentioned = Vec::from_iter(std::mem::take(&mut self.mentioned));
+        if may_revoke {
+            // The other changes must be spread even if no login has changed, so the question must not stand alone.
+            mentioned.extend([POSSIBLE_REVOCATION, "commit"].map(str::to_owned));
+        }
+        Some(mentioned)
     }
 
     fn assume_revocation(&mut self) {
@@ -131,16 +151,12 @@ impl ServerReplies {
         ServerReply::Wait(ServerTask::Spread(self.take_unspread().unwrap_or_default()))
     }
 
-    /// Another session's `COMMIT PREPARED` cannot know that roles change with it.
-    fn on_prepare(&mut self, message: &[u8]) -> ServerReply {
+    fn on_prepare(&mut self) -> ServerReply {
         let mentioned = Vec::from_iter(self.mentioned.iter().cloned());
-        if !self.is_unspread || !revokes_login(&mentioned) {
-            return ServerReply::Same;
+        if self.is_unspread && revokes_login(&mentioned) {
+            self.prepared = mentioned;
         }
-        self.prepared = mentioned;
-        let warning = SqlError::warning("a prepared transaction may revoke a login late")
-            .detail("If another session commits it, the server's other databases follow within 30 s.");
-        ServerReply::Other([&warning.bytes(), message].concat())
+        ServerReply::Same
     }
 
     /// `is_last`: its transaction has ended.
@@ -153,6 +169,8 @@ impl ServerReplies {
             if let Some(order) = order {
                 return ServerReply::Wait(ServerTask::Order(order));
             }
+            // Another session may have prepared the transaction.
+            self.may_revoke |= tag == "COMMIT PREPARED";
             if tag == "COMMIT PREPARED" && !self.prepared.is_empty() {
                 self.is_unspread = true;
                 self.mentioned.extend(std::mem::take(&mut self.prepared));
@@ -170,7 +188,8 @@ impl ServerReplies {
                 || tag == "COMMENT" && !self.mentioned.is_empty()
                 || ["ALTER DATABASE", "COMMENT", "GRANT", "REVOKE"].contains(&&*tag)
                     && std::mem::take(&mut self.changes_database);
-            if self.is_unspread && is_last {
+            self.has_spread = self.is_unspread && is_last;
+            if self.has_spread {
                 return self.spread();
             }
         }
@@ -210,10 +229,27 @@ impl ServerReplies {
     }
 }
 
-/// Whether the error of a committed change replaces this tag. An error for COMMIT would say that all was rolled back.
+/// Whether the error of a committed change replaces this tag. For COMMIT, any but an unknown completion would say that
+/// all was rolled back.
 fn fails_with(tag: &str, error: &[u8]) -> bool {
     let is_of_drop = field(&error[HEADER_BYTES..], b'C') == Some(SqlError::HAS_DEPENDENTS.as_bytes());
-    tag == "DROP ROLE" || tag == "ALTER ROLE" && !is_of_drop
+    is_unconfirmed(error) || tag == "DROP ROLE" || tag == "ALTER ROLE" && !is_of_drop
+}
+
+/// Whether the error says that a revoked login may still work. The client must not see a success then.
+fn is_unconfirmed(error: &[u8]) -> bool {
+    field(&error[HEADER_BYTES..], b'C') == Some(SqlError::UNKNOWN_COMPLETION.as_bytes())
+}
+
+/// Adds the outcome of spreading a transaction's changes to the rest of its reply.
+pub(crate) fn amend_reply(reply: &[u8], answer: ServerAnswer) -> Vec<u8> {
+    let idle = ready_for_query(b'I');
+    match (reply.strip_suffix(&idle[..]), answer) {
+        (Some(results), ServerAnswer { notices, error: Some(error) }) if is_unconfirmed(&error) => {
+            [results, &notices[..], &error[..], &idle[..]].concat()
+        }
+        (_, answer) => [&as_notices(answer)[..], reply].concat(),
+    }
 }
 
 pub fn notice_of(notice: RewriteNotice) -> SqlError {
@@ -237,7 +273,7 @@ fn after_reports(mut bytes: &[u8]) -> &[u8] {
     bytes
 }
 
-pub(crate) fn as_notices(ServerAnswer { notices, error }: ServerAnswer) -> Vec<u8> {
+fn as_notices(ServerAnswer { notices, error }: ServerAnswer) -> Vec<u8> {
     let warning = error.map(|error| {
         let mut warning = amended(&error[HEADER_BYTES..], &[(b'S', b"WARNING"), (b'V', b"WARNING")]);
         warning[0] = b'N';
@@ -294,10 +330,21 @@ mod tests {
 
     #[test]
     fn a_revocation_that_is_not_confirmed_fails() {
-        let mut state = ServerReplies::new(7);
         let error = SqlError::unknown_completion("not confirmed").bytes();
-        state.answer = Some(ServerAnswer { notices: Vec::new(), error: Some(error.clone()) });
-        let reply = state.on_server_message(&command_complete("ALTER ROLE"), &ready_for_query(b'I'));
-        assert_eq!(reply, ServerReply::Other(error));
+        let answer = Some(ServerAnswer { notices: Vec::new(), error: Some(error.clone()) });
+        let idle = ready_for_query(b'I');
+        for tag in ["ALTER ROLE", "COMMIT", "DO"] {
+            let mut state = ServerReplies { answer: answer.clone(), ..ServerReplies::new(7) };
+            assert_eq!(
+                state.on_server_message(&command_complete(tag), &idle),
+                ServerReply::Other(error.clone())
+            );
+        }
+        let mut state = ServerReplies::new(7);
+        assert_eq!(state.on_server_message(&command_complete("COMMIT PREPARED"), &idle), ServerReply::Same);
+        let question = ServerTask::Spread(vec![POSSIBLE_REVOCATION.to_owned()]);
+        assert_eq!(state.on_server_message(&idle, &[]), ServerReply::Wait(question));
+        state.answer = answer;
+        assert_eq!(state.on_server_message(&idle, &[]), ServerReply::Other([&error[..], &idle].concat()));
     }
 }

@@ -76,9 +76,9 @@ impl ClientSession {
         };
         let (outcome, kept) = match told {
             Resolution::Committed => {
-                let notices = self.spread_resolved().await;
+                let reply = self.spread_resolved(&answer[..]).await;
                 let statements = self.relay.tracker.statements_in_flight(rest);
-                self.relay.answer_with(&[&notices[..], &answer[..]].concat());
+                self.relay.answer_with(&reply);
                 self.relay.add_statements(statements);
                 ("committed", kept_if_committed)
             }

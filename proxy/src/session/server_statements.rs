@@ -1,7 +1,7 @@
 //! What a session does for statements that concern its logical server.
 
 use super::{ClientSession, Flow};
-use crate::protocol::server_statements::{ServerTask, as_notices};
+use crate::protocol::server_statements::{ServerTask, amend_reply};
 use crate::server_agent::{ServerAnswer, helpers_of};
 use crate::sql::server::{RewriteContext, keep_quorum, rewrite};
 
@@ -61,11 +61,13 @@ impl ClientSession {
         Flow::End
     }
 
-    /// Spreads the changes of a commit whose reply was lost. Returns the notices for the client.
-    pub(super) async fn spread_resolved(&mut self) -> Vec<u8> {
+    /// Spreads the changes of a commit whose reply was lost. Returns `reply` with the outcome of that.
+    pub(super) async fn spread_resolved(&mut self, reply: &[u8]) -> Vec<u8> {
         match self.shared.server_agent.get().zip(self.relay.take_unspread()) {
-            Some((agent, mentioned)) => as_notices(agent.spread(self.target.clone(), mentioned).await),
-            None => Vec::new(),
+            Some((agent, mentioned)) => {
+                amend_reply(reply, agent.spread(self.target.clone(), mentioned).await)
+            }
+            None => reply.to_vec(),
         }
     }
 }

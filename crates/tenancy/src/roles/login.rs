@@ -80,6 +80,17 @@ pub async fn check_login(
     }))
 }
 
+/// Whether a primary on this node has a change of a login that no sync has published. It takes one query.
+pub async fn has_changed_logins(tenancy: &Tenancy, id: DatabaseId) -> Result<bool, String> {
+    let map = tenancy.map();
+    let database = map.databases.get(&id).ok_or(MAP_IS_BEHIND)?;
+    let server = map.servers.get(&database.server).ok_or(MAP_IS_BEHIND)?;
+    let gate = tenancy.parts.gates.find(id).ok_or("the primary has moved")?;
+    let admin = quorate_proxy::sql::quote::literal(&server.admin);
+    let sql = include_str!("changed_logins.sql").replace("{admin}", &admin);
+    Ok(gate.read_text(&sql, &server.verifier).await?.is_some())
+}
+
 fn admits(at_server: &RoleFields, record: &RoleRecord) -> bool {
     at_server.get("login") == "true"
         && at_server.get(PASSWORD) == record.password.as_deref().unwrap_or_default()

@@ -28,7 +28,7 @@ pub async fn logins_end_behind_a_lock(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn revoke_by_a_function(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.nodes()[0].app().session().await?.run("GRANT CONNECT ON DATABASE app TO changed").await?;
+    cluster.nodes()[0].app().session().await?.run("GRANT CONNECT, TEMP ON DATABASE app TO changed").await?;
     let mut password = "new";
     for node in cluster.nodes() {
         let session = login(&node.app(), "changed", password).session().await?;
@@ -37,6 +37,20 @@ async fn revoke_by_a_function(cluster: &Cluster) -> anyhow::Result<()> {
         expect_sqlstate(former, "28P01", "a password that a function has replaced")?;
         password = &node.name;
     }
+    let app = cluster.nodes()[0].app();
+    let body = "$$ BEGIN ALTER ROLE CURRENT_USER PASSWORD 'fresh'; END $$";
+    let new_function =
+        format!("CREATE FUNCTION pg_temp.f() RETURNS void LANGUAGE plpgsql AS {body}; SELECT pg_temp.f()");
+    login(&app, "changed", password).session().await?.run(&new_function).await?;
+    expect_sqlstate(login(&other(cluster), "changed", password).connect().await, "28P01", "a new function")?;
+
+    app.session().await?.run("BEGIN; ALTER ROLE changed NOLOGIN; PREPARE TRANSACTION 'late'").await?;
+    cluster.nodes()[1].app().session().await?.run("COMMIT PREPARED 'late'").await?;
+    expect_sqlstate(
+        login(&other(cluster), "changed", "fresh").connect().await,
+        "28000",
+        "another session's commit",
+    )?;
     Ok(())
 }
 
@@ -145,6 +159,11 @@ async fn unconfirmed_revocations_fail(cluster: &Cluster, session: &TestSession) 
 
     nemesis::kill_node(cluster, "n4")?;
     nemesis::kill_node(cluster, if view.primary()?.node == "n2" { "n3" } else { "n2" })?;
+    // A prepared transaction that changes no login needs no majority.
+    session.run("BEGIN; CREATE TABLE two_phase (); PREPARE TRANSACTION 'plain'").await?;
+    session.run("COMMIT PREPARED 'plain'").await?;
+    let block = session.client.batch_execute("BEGIN; ALTER ROLE changed PASSWORD 'next'; COMMIT").await;
+    expect_sqlstate(block, "40003", "a revocation in a transaction block")?;
     let revocation = session.client.prepare("ALTER ROLE changed PASSWORD 'last'").await?;
     for attempt in ["a revocation", "its repetition"] {
         expect_sqlstate(session.client.execute(&revocation, &[]).await, "40003", attempt)?;

@@ -7,6 +7,7 @@ use super::rights::{self, BlockStep};
 use super::terms::{NOTICE_PREFIX, RewriteHelpers, RewriteNotice};
 use crate::guard::keeping_quorum;
 use crate::quote::{literal, standard_literal};
+use crate::revocations::defines_revocation;
 use crate::tokens::{SqlToken, all_words, tokenize};
 
 /// Runs a statement about roles for the admin login, on PostgreSQL 15. Dumps and most tools pass its schema over.
@@ -62,6 +63,8 @@ pub struct ServerRewrite {
     pub has_block: bool,
     /// It changes the session's own database, which the server's others list.
     pub changes_database: bool,
+    /// It creates a function that may revoke a login.
+    pub defines_revocation: bool,
     pub notices: Vec<RewriteNotice>,
 }
 
@@ -80,9 +83,10 @@ pub fn may_concern_server(text: &[u8], is_single: bool) -> bool {
 
 fn begins_statement<'a>(mut tokens: impl Iterator<Item = SqlToken<'a>>) -> bool {
     tokens.next().is_some_and(|first| {
-        let of = "database|role|user|group|extension|event|publication";
+        let of = "database|role|user|group|extension|event|publication|function|procedure|or";
         first.is("grant|revoke|comment|do|alter")
             || first.is("create|drop") && tokens.next().is_some_and(|second| second.is(of))
+            || first.is("commit") && tokens.next().is_some_and(|second| second.is("prepared"))
     })
 }
 
@@ -101,6 +105,7 @@ pub fn keep_quorum(text: &[u8]) -> ServerRewrite {
 
 pub fn rewrite(text: &[u8], context: &RewriteContext<'_>) -> ServerRewrite {
     let mut found = keep_quorum(text);
+    found.defines_revocation = defines_revocation(text);
     let safe = found.text.take();
     let text = safe.as_deref().unwrap_or(text);
     let is_free = |tag: &String| !text.windows(tag.len()).any(|window| window == tag.as_bytes());
