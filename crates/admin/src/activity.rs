@@ -1,8 +1,8 @@
 //! What databases do, from two samples of the nodes' counters.
 
 use crate::context::AdminContext;
-use crate::fleet::inspect_all;
-use crate::inspection::{Inspected, Inspection, NodeActivity};
+use crate::fleet::inspect_nodes;
+use crate::inspection::{InspectActivity, NodeActivity};
 use quorate_model::{DatabaseId, InstanceRole, NodeId, ReplicaReport};
 use quorate_proxy::{SessionCounts, Traffic};
 use std::collections::BTreeMap;
@@ -16,10 +16,8 @@ pub struct ActivitySample {
 
 impl ActivitySample {
     pub async fn take(context: &dyn AdminContext) -> ActivitySample {
-        let read = |answer| if let Inspected::Activity(activity) = answer { Some(activity) } else { None };
         let at = Instant::now();
-        let (nodes, reports) =
-            tokio::join!(inspect_all(context, Inspection::Activity, read), context.reports());
+        let (nodes, reports) = tokio::join!(inspect_nodes(context, InspectActivity), context.reports());
         ActivitySample { at, nodes, reports }
     }
 }

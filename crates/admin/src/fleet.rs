@@ -9,6 +9,7 @@ use quorate_model::disk::replica_disk;
 use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
+use quorate_transport::Request;
 use std::collections::BTreeMap;
 
 /// Asks all nodes at once.
@@ -39,7 +40,24 @@ pub async fn survey(
     (seen, reports, disks, throttles)
 }
 
+/// `None` if the node does not answer in time.
+pub async fn inspect_node<R: Request<Protocol = Inspection>>(
+    context: &dyn AdminContext,
+    node: NodeId,
+    request: R,
+) -> Option<R::Reply> {
+    R::read_reply(context.inspect(node, request.into_message()).await?).ok()
+}
+
 /// Asks all nodes at once. Those that do not answer are left out.
+pub async fn inspect_nodes<R: Request<Protocol = Inspection>>(
+    context: &dyn AdminContext,
+    request: R,
+) -> BTreeMap<NodeId, R::Reply> {
+    inspect_all(context, request.into_message(), |response| R::read_reply(response).ok()).await
+}
+
+/// [`inspect_nodes`] with the messages in their wire form.
 pub async fn inspect_all<T>(
     context: &dyn AdminContext,
     inspection: Inspection,

@@ -10,34 +10,27 @@ use std::time::Duration;
 /// A node checks its ports to so many others. Their rings remember only a few hundred datagrams.
 pub const MAX_CHECKED_PEERS: usize = 64;
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Inspection {
-    Vitals,
-    Activity,
-    /// Also sends the others a datagram with this number.
-    Examine {
-        round: u64,
-    },
-    /// Whose datagrams of that round have arrived.
-    Arrivals {
-        round: u64,
-    },
-    /// Of a replica's PostgreSQL, or of the daemon.
-    Log {
-        replica: Option<ReplicaId>,
-        lines: usize,
-    },
-    Files,
-    Pauses,
-    /// Since 0.9.
-    History(DatabaseId),
-    /// A node that does not know this request gives no answer, and the tables then count as unknown.
-    UnloggedTables(ReplicaId),
-    /// Since 0.10.
-    StuckSyncs,
-    Tasks {
-        only_problems: bool,
-    },
+quorate_transport::requests! {
+    #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+    pub enum Inspection -> Inspected, handled as IncomingInspection {
+        Vitals as InspectVitals -> Vitals => Vitals,
+        Activity as InspectActivity -> NodeActivity => Activity,
+        /// Also sends the others a datagram with this number.
+        Examine { round: u64 } as ExamineNode -> Examination => Examination,
+        /// Whose datagrams of that round have arrived.
+        Arrivals { round: u64 } as InspectArrivals -> BTreeSet<NodeId> => Arrivals,
+        /// Of a replica's PostgreSQL, or of the daemon.
+        Log { replica: Option<ReplicaId>, lines: usize } as InspectLog -> Vec<String> => Log,
+        Files as InspectFiles -> Vec<(String, String)> => Files,
+        Pauses as InspectPauses -> NodePauses => Pauses,
+        /// Since 0.9.
+        History(database: DatabaseId) as InspectHistory -> NodeHistory => History,
+        /// A node that does not know this request gives no answer, and the tables then count as unknown.
+        UnloggedTables(replica: ReplicaId) as InspectUnloggedTables -> Option<String> => UnloggedTables,
+        /// Since 0.10.
+        StuckSyncs as InspectStuckSyncs -> BTreeMap<DatabaseId, String> => StuckSyncs,
+        Tasks { only_problems: bool } as InspectTasks -> NodeTasks => { tasks = Tasks(Extensible(tasks)) },
+    }
 }
 
 #[async_trait::async_trait]

@@ -1,7 +1,8 @@
 //! The warning by which every statement that leads to a switchover names the unlogged tables that it will empty.
 
 use crate::context::AdminContext;
-use crate::inspection::{Inspected, Inspection};
+use crate::fleet::inspect_node;
+use crate::inspection::InspectUnloggedTables;
 use crate::statement::StatementContext;
 use futures::{StreamExt, stream};
 use quorate_model::settings::BALANCE;
@@ -79,8 +80,8 @@ async fn tables_of(context: &dyn AdminContext, map: &PartitionMap, database: &Da
     replicas.extend(database.current.voters.iter().copied());
     for replica in replicas {
         let Some(node) = database.node_of(replica).filter(|node| usable.contains(node)) else { continue };
-        let answer = context.inspect(node, Inspection::UnloggedTables(replica)).await;
-        if let Some(Inspected::UnloggedTables(Some(tables))) = answer {
+        let answer = inspect_node(context, node, InspectUnloggedTables(replica)).await;
+        if let Some(Some(tables)) = answer {
             return Some(tables);
         }
     }

@@ -3,8 +3,8 @@
 use super::StatementSpec;
 use super::show_status::{cluster_subject, database_faults};
 use crate::checks::{MAX_FINDINGS, NodeFindings, evaluate_nodes};
-use crate::fleet::inspect_all;
-use crate::inspection::{Inspected, Inspection};
+use crate::fleet::{inspect_node, inspect_nodes};
+use crate::inspection::{ExamineNode, InspectArrivals, InspectVitals};
 use crate::permission::Permission;
 use crate::problems::{Problem, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
@@ -51,21 +51,16 @@ impl AdminStatement for CheckCluster {
         let round = rand::random();
         let timed = |node: NodeId| async move {
             let asked_ms = context.now_ms();
-            let Inspected::Vitals(vitals) = context.inspect(node, Inspection::Vitals).await? else {
-                return None;
-            };
+            let vitals = inspect_node(context, node, InspectVitals).await?;
             Some((node, (asked_ms..=context.now_ms(), vitals)))
         };
-        let examination =
-            |answer| if let Inspected::Examination(found) = answer { Some(found) } else { None };
         let (vitals, examinations, throttles, faults) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
-            inspect_all(context, Inspection::Examine { round }, examination),
+            inspect_nodes(context, ExamineNode { round }),
             context.throttles(false),
             database_faults(session)
         );
-        let heard = |answer| if let Inspected::Arrivals(nodes) = answer { Some(nodes) } else { None };
-        let arrivals = inspect_all(context, Inspection::Arrivals { round }, heard).await;
+        let arrivals = inspect_nodes(context, InspectArrivals { round }).await;
         let found = NodeFindings {
             vitals: vitals.into_iter().flatten().collect(),
             examinations,

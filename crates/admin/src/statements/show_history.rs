@@ -1,9 +1,9 @@
 //! `SHOW HISTORY`: a database's last hour. It needs no majority.
 
 use super::StatementSpec;
-use crate::fleet::inspect_all;
+use crate::fleet::inspect_nodes;
 use crate::history::{PERIOD_MS, merge};
-use crate::inspection::{Inspected, Inspection};
+use crate::inspection::InspectHistory;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -40,9 +40,7 @@ impl AdminStatement for ShowHistory {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (context, map) = (session.context.as_ref(), session.context.map());
-        let read = |answer| if let Inspected::History(history) = answer { Some(history) } else { None };
-        let nodes =
-            inspect_all(context, Inspection::History(lookup::database(&map, &self.0)?.id), read).await;
+        let nodes = inspect_nodes(context, InspectHistory(lookup::database(&map, &self.0)?.id)).await;
         super::show_throttle::warn_of_silent(session, &map, &nodes).await;
         let since =
             Vec::from_iter(nodes.iter().map(|(node, history)| {

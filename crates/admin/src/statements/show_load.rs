@@ -3,8 +3,8 @@
 use super::StatementSpec;
 use super::show_nodes::replica_counts;
 use crate::activity::{ActivitySample, compare};
-use crate::fleet::inspect_all;
-use crate::inspection::{Inspected, Inspection, Room};
+use crate::fleet::inspect_nodes;
+use crate::inspection::{InspectVitals, Room};
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -64,8 +64,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(1);
 const MAX_ROWS: usize = 1_000;
 
 async fn show_load(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
-    let read = |answer| if let Inspected::Vitals(vitals) = answer { Some(vitals) } else { None };
-    let vitals = inspect_all(session.context.as_ref(), Inspection::Vitals, read).await;
+    let vitals = inspect_nodes(session.context.as_ref(), InspectVitals).await;
     let (map, ring) = (session.context.map(), session.context.ring());
     let used =
         |room: Room| room.and_then(|(free, total)| (100 * total.saturating_sub(free)).checked_div(total));

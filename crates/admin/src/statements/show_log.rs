@@ -1,7 +1,8 @@
 //! `SHOW LOG` and `SHOW FILES`: what lies on the nodes, read through any of them.
 
 use super::StatementSpec;
-use crate::inspection::{Inspected, Inspection};
+use crate::fleet::inspect_node;
+use crate::inspection::{InspectFiles, InspectLog};
 use crate::language::cursor::TokenCursor;
 use crate::permission::Permission;
 use crate::result::{Column, ResultRow, StatementResult, text};
@@ -87,13 +88,13 @@ impl AdminStatement for ShowLog {
             (
                 node,
                 replica,
-                session.context.inspect(node, Inspection::Log { replica, lines: self.lines }).await,
+                inspect_node(session.context.as_ref(), node, InspectLog { replica, lines: self.lines }).await,
             )
         };
         let (mut answers, mut all) =
             (futures::stream::iter(sources).map(ask).buffered(NODES_AT_ONCE), Vec::new());
         while let Some((node, replica, answer)) = answers.next().await {
-            let Some(Inspected::Log(lines)) = answer else {
+            let Some(lines) = answer else {
                 session.warn(silence(&map, node)).await;
                 continue;
             };
@@ -143,7 +144,7 @@ impl AdminStatement for ShowFiles {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let node = lookup::node(&session.context.map(), &self.node)?.id;
-        let Some(Inspected::Files(files)) = session.context.inspect(node, Inspection::Files).await else {
+        let Some(files) = inspect_node(session.context.as_ref(), node, InspectFiles).await else {
             return Err(SqlError::wrong_state(silence(&session.context.map(), node)).hint("See SHOW NODES."));
         };
         let rows = files.into_iter().map(|(name, text)| vec![name.into(), text.into()]).collect();

@@ -3,8 +3,8 @@
 use super::StatementSpec;
 use super::show_tasks::task_problems;
 use crate::context::AdminContext;
-use crate::fleet::{inspect_all, survey};
-use crate::inspection::{Inspected, Inspection};
+use crate::fleet::{inspect_nodes, survey};
+use crate::inspection::{InspectPauses, InspectStuckSyncs};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
@@ -105,12 +105,10 @@ async fn with_survey<T>(
     has_majority: bool,
     judge: impl FnOnce(&ClusterSurvey<'_>) -> T,
 ) -> T {
-    let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
-    let stuck = |answer| if let Inspected::StuckSyncs(stuck) = answer { Some(stuck) } else { None };
     let ((observations, reports, disks, throttles), pauses, stuck_syncs) = tokio::join!(
         survey(context, map),
-        inspect_all(context, Inspection::Pauses, paused),
-        inspect_all(context, Inspection::StuckSyncs, stuck)
+        inspect_nodes(context, InspectPauses),
+        inspect_nodes(context, InspectStuckSyncs)
     );
     judge(&ClusterSurvey {
         map,

@@ -2,8 +2,8 @@
 
 use super::StatementSpec;
 use crate::context::AdminContext;
-use crate::fleet::inspect_all;
-use crate::inspection::{Inspected, Inspection};
+use crate::fleet::inspect_nodes;
+use crate::inspection::InspectTasks;
 use crate::problems::tasks::of_tasks;
 use crate::problems::{Problem, ProblemSubject};
 use crate::result::ResultValue::Null;
@@ -45,8 +45,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 async fn ask_nodes(context: &dyn AdminContext, only_problems: bool) -> BTreeMap<NodeId, NodeTasks> {
-    let read = |answer| if let Inspected::Tasks(report) = answer { Some(report.0) } else { None };
-    inspect_all(context, Inspection::Tasks { only_problems }, read).await
+    inspect_nodes(context, InspectTasks { only_problems }).await
 }
 
 /// A node that does not answer has a problem of its own.

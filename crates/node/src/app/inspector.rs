@@ -9,18 +9,20 @@ use crate::admin::tasks::NodeTasks;
 use crate::exit_record::ExitRecord;
 use crate::governor::machine;
 use crate::inspection::{
-    Examination, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity, Vitals,
+    Examination, IncomingInspection, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity,
+    Vitals,
 };
 use crate::metrics::MetricsPage;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{Extensible, InstanceRole, NodeId, ReplicaId};
+use quorate_model::{InstanceRole, NodeId, ReplicaId};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::instance::Instance;
 use quorate_ring::port_check::{self, PortCheckNonce};
 use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
 use quorate_throttle::process;
+use quorate_transport::Protocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -59,33 +61,34 @@ fn nonce(round: u64, sender: NodeId) -> PortCheckNonce {
 #[async_trait::async_trait]
 impl Inspectable for Inspector {
     async fn answer(&self, inspection: Inspection) -> Inspected {
-        match inspection {
-            Inspection::Vitals => Inspected::Vitals(self.vitals().await),
-            Inspection::Activity => Inspected::Activity(self.activity().await),
-            Inspection::Examine { round } => Inspected::Examination(self.examine(round).await),
-            Inspection::Arrivals { round } => {
+        let replied = match inspection.into_incoming() {
+            IncomingInspection::Vitals { reply } => reply.with(self.vitals().await),
+            IncomingInspection::Activity { reply } => reply.with(self.activity().await),
+            IncomingInspection::Examine { round, reply } => reply.with(self.examine(round).await),
+            IncomingInspection::Arrivals { round, reply } => {
                 let AdminService { peers, ring, .. } = self.operator.as_ref();
                 let heard = peers.nodes().into_iter().filter(|node| ring.has_received(&nonce(round, *node)));
-                Inspected::Arrivals(heard.collect())
+                reply.with(heard.collect())
             }
-            Inspection::Log { replica, lines } => Inspected::Log(self.log(replica, lines).await),
-            Inspection::History(database) => Inspected::History(self.history.lock().of(database)),
-            Inspection::UnloggedTables(replica) => {
-                Inspected::UnloggedTables(self.unlogged_tables(replica).await)
+            IncomingInspection::Log { replica, lines, reply } => reply.with(self.log(replica, lines).await),
+            IncomingInspection::History { database, reply } => reply.with(self.history.lock().of(database)),
+            IncomingInspection::UnloggedTables { replica, reply } => {
+                reply.with(self.unlogged_tables(replica).await)
             }
-            Inspection::StuckSyncs => {
+            IncomingInspection::StuckSyncs { reply } => {
                 let gates = self.operator.serving.get().map(|parts| parts.gates.all()).unwrap_or_default();
                 let stuck = gates
                     .iter()
                     .filter_map(|gate| Some((gate.database(), gate.sync_trouble.lock().clone()?)));
-                Inspected::StuckSyncs(stuck.collect())
+                reply.with(stuck.collect())
             }
-            Inspection::Tasks { only_problems } => Inspected::Tasks(self.tasks(only_problems)),
-            Inspection::Files => Inspected::Files(self.files().await),
-            Inspection::Pauses => Inspected::Pauses(
+            IncomingInspection::Tasks { only_problems, reply } => reply.with(self.tasks(only_problems)),
+            IncomingInspection::Files { reply } => reply.with(self.files().await),
+            IncomingInspection::Pauses { reply } => reply.with(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
             ),
-        }
+        };
+        replied.into_response()
     }
 }
 
@@ -108,11 +111,11 @@ impl Inspector {
         Ok(NextRun::Within(Duration::from_millis(PERIOD_MS + 100 - (unix_ms() + 100) % PERIOD_MS)))
     }
 
-    fn tasks(&self, only_problems: bool) -> Extensible<NodeTasks> {
+    fn tasks(&self, only_problems: bool) -> NodeTasks {
         let mut report = NodeTasks::of_process(only_problems);
         report.name_databases(&self.operator.map.last_known(), self.operator.node);
         report.last_exit = self.last_exit.as_ref().map(|exit| exit.as_of(unix_ms()));
-        Extensible(report)
+        report
     }
 
     fn instances(&self) -> Vec<Instance> {
