@@ -20,15 +20,10 @@ pub fn branch_of(map: &PartitionMap, database: &Database) -> Option<BranchKey> {
     map.backups.written(database.id).map(|record| (record.id, database.epoch.data_loss))
 }
 
-/// Its primary has passed a barrier, so its timeline is in every later history (safety:archived-prefix).
-pub fn is_settled(database: &Database) -> bool {
-    database.is_settled()
-}
-
 /// How far a quorum has the log of a primary here. A lone primary's log is the history, however far it goes.
 fn quorum_end(node: &BackupNode, database: &Database) -> Option<Lsn> {
     let end = node.parts.agent.quorum_end(database.id, database.epoch.term());
-    end.filter(|_| is_settled(database) && !database.is_read_only())
+    end.filter(|_| database.is_settled() && !database.is_read_only())
 }
 
 pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<AssignmentAnswer, String> {

@@ -4,7 +4,6 @@ use crate::assignment::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
 use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
 use crate::jobs::{Jobs, SurveyReason};
 use crate::opening::ArchiveLabel;
-use crate::primary::is_settled;
 use crate::requests::{AssignmentAnswer, AssignmentQuestion, GetAssignment, QUICK, ReportRound};
 use crate::restore_plan::shown;
 use crate::{metrics, summary};
@@ -150,7 +149,7 @@ impl Shipper {
         let key = (record.id, database.epoch.data_loss);
         self.state.take_if(|state| state.key != key);
         let state = self.state.get_or_insert_with(|| BranchState::new(key));
-        let Some((timeline, flushed)) = flushed_of(kept, database).filter(|_| is_settled(database)) else {
+        let Some((timeline, flushed)) = flushed_of(kept, database).filter(|_| database.is_settled()) else {
             state.jobs.tickets.clear();
             // A database without its quorum, or a copy that is being built, takes long.
             return again(if state.asked.is_some_and(|at| at.elapsed() < 5 * TICK) { SOON } else { TICK });

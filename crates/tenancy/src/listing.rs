@@ -10,7 +10,7 @@ mod properties;
 
 use crate::context::Tenancy;
 use crate::errors::{from_driver, from_json};
-use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
+use crate::requests::{PATIENCE, TenancyRequest};
 use properties::{Properties, RowState};
 use quorate_model::facts::FactKey;
 use quorate_model::tenants::{FIRST_LISTED_OID, REFUSES_LOGINS, SERVER_DATABASE, unlist};
@@ -147,7 +147,7 @@ pub async fn list(
     let (map, mut warnings, mut outdated) = (tenancy.map(), Vec::new(), vec!["0".to_owned()]);
     let others = Vec::from_iter(
         map.databases_of(own.server)
-            .filter(|other| is_in_service(other) && other.id != own.id && other.name != SERVER_DATABASE),
+            .filter(|other| other.is_in_service() && other.id != own.id && other.name != SERVER_DATABASE),
     );
     let names =
         if rows.is_empty() && others.is_empty() { BTreeMap::new() } else { role_names(client).await? };

@@ -2,7 +2,6 @@
 
 use crate::context::Tenancy;
 use crate::import_relay::ImportRelay;
-use crate::requests::is_in_service;
 use crate::routine_sync::{self, PAUSE, SyncSignal};
 use quorate_model::{DatabaseId, DatabaseTable, PartitionMap, ServerId};
 use quorate_tasks::{KeyedTasks, NextRun, Task, TaskFuture};
@@ -66,7 +65,7 @@ impl PrimaryTasks {
 
 fn servers_with_other_names(map: &PartitionMap, earlier: &DatabaseTable) -> BTreeSet<ServerId> {
     let listed = |table: &DatabaseTable, id| {
-        table.get(&id).filter(|d| is_in_service(d)).map(|d| (d.server, d.name.clone()))
+        table.get(&id).filter(|d| d.is_in_service()).map(|d| (d.server, d.name.clone()))
     };
     let pairs = map
         .databases

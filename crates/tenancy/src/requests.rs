@@ -48,11 +48,6 @@ impl PeerProtocol for TenancyCall {
     const SERVICE: Service = Service::Tenancy;
 }
 
-/// Whether the database takes logins, or will again.
-pub fn is_in_service(database: &Database) -> bool {
-    database.is_in_service()
-}
-
 impl Tenancy {
     /// Follows the primary until `until`.
     pub async fn ask(
@@ -104,7 +99,7 @@ impl Tenancy {
         patience: Duration,
     ) -> Vec<(String, Result<Outcome, SqlError>)> {
         let (map, until) = (self.map(), Instant::now() + patience);
-        let others = map.databases_of(server).filter(|other| is_meant(other) && is_in_service(other));
+        let others = map.databases_of(server).filter(|other| is_meant(other) && other.is_in_service());
         let mut others =
             Vec::from_iter(others.map(|other| (other.primary().is_none(), other.id, other.name.clone())));
         // Those without a primary must not use up the time of the others.

@@ -5,7 +5,7 @@ use crate::context::Tenancy;
 use crate::creation::Creation;
 use crate::forwarding::check_not_importing;
 use crate::listing::{self, Description};
-use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
+use crate::requests::{PATIENCE, TenancyRequest};
 use quorate_clock::unix_ms;
 use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::needs::NEEDS;
@@ -202,7 +202,8 @@ impl StatementRun<'_> {
     /// Waits for a creation or a drop that has begun.
     async fn find_when_settled(&self, name: &str) -> Result<Database, SqlError> {
         let mut map = self.tenancy.current_map().await?;
-        let pending = map.database_named(&self.server.name, name).filter(|database| !is_in_service(database));
+        let pending =
+            map.database_named(&self.server.name, name).filter(|database| !database.is_in_service());
         if let Some(operation) = pending.and_then(|database| database.operation) {
             self.end_of(operation).await?;
             map = self.tenancy.map();
@@ -308,7 +309,7 @@ impl StatementRun<'_> {
             }
             _ => error,
         })?;
-        if !self.tenancy.map().databases.get(&database).is_some_and(is_in_service) {
+        if !self.tenancy.map().databases.get(&database).is_some_and(Database::is_in_service) {
             let why = end.as_ref().and_then(OperationState::error).unwrap_or("it was cancelled");
             let error =
                 |code, why| SqlError::new(code, format!("database \"{name}\" was not created: {why}"));

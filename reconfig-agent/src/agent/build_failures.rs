@@ -66,7 +66,7 @@ fn is_being_built(map: &PartitionMap, database: DatabaseId, replica: ReplicaId) 
     match operation.kind {
         // A secondary cannot be copied before the primary exists.
         OperationKind::CreateDatabase | OperationKind::RestoreDatabase => {
-            database.phase == Phase::Creating
+            database.is_creating()
                 && (replica == database.current.primary
                     || matches!(operation.step, OperationStep::Copying { .. }))
         }

@@ -11,7 +11,7 @@ use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, R
 use quorate_model::backups::RestoreSpec;
 use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
-use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState, SettingOwner};
+use quorate_model::{Database, DatabaseId, PartitionMap, ReplicaId, RunState, SettingOwner};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -37,7 +37,7 @@ impl Agent {
         replica.state().was_started = true;
         let mut map = self.0.watch.clone();
         let mut process = replica.instance.process();
-        let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
+        let is_wanted = |d: &Database| !d.is_dropping() && d.copies().any(|id| id == replica.id);
         let unwanted = async {
             // Not before the launch, so that the stop finds the postmaster.
             let _ = process.wait_for(PostmasterState::is_live).await;
@@ -84,7 +84,7 @@ impl Agent {
         replica: &Arc<LocalReplica>,
         database: &Database,
     ) -> Result<ReconcileResult, HostError> {
-        let creating = database.phase == Phase::Creating;
+        let creating = database.is_creating();
         if !creating && database.members().contains(&replica.id) {
             // A member that lost its data must not count for the WAL it once held (safety:rewound-past-floor).
             replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
@@ -175,7 +175,7 @@ impl Agent {
     ) -> Option<T> {
         let mut watch = self.0.watch.clone();
         let is_same = |now: &&Database| {
-            now.phase != Phase::Dropping
+            !now.is_dropping()
                 && now.replicas.contains_key(&replica.id)
                 && (now.current.primary, now.primary_since) == (source.current.primary, source.primary_since)
         };
@@ -210,7 +210,7 @@ impl Agent {
     ) -> Result<ReconcileResult, HostError> {
         let map = self.map();
         // A restore that was cancelled just now has no order any more, and must not become an empty database.
-        if map.databases.get(&database.id).is_none_or(|now| now.phase != Phase::Creating) {
+        if map.databases.get(&database.id).is_none_or(|now| !now.is_creating()) {
             return Ok(ReconcileResult::Continue);
         }
         let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
@@ -261,7 +261,7 @@ impl Agent {
         let is_wanted = |map: &PartitionMap| {
             map.databases
                 .get(&database.id)
-                .is_some_and(|d| d.phase != Phase::Dropping && d.current.primary == replica.id)
+                .is_some_and(|d| !d.is_dropping() && d.current.primary == replica.id)
         };
         // A template or an archive takes as long as it is large. The next step stops what has been started.
         let made = tokio::select! {

@@ -63,9 +63,7 @@ impl Agent {
             let mut all_open = true;
             for database in map.databases.on_node(self.0.node) {
                 for id in database.replicas_on(self.0.node) {
-                    if self.replica(id).is_none()
-                        && !matches!(database.phase, Phase::Dropping | Phase::Asleep)
-                    {
+                    if self.replica(id).is_none() && database.runs_postgres() {
                         all_open &= self.adopt(database.id, id);
                     }
                 }
@@ -241,8 +239,7 @@ impl Agent {
     ) -> Result<ReconcileResult, HostError> {
         let map = self.map();
         let database = map.databases.get(&replica.database);
-        let Some(database) =
-            database.filter(|d| d.phase != Phase::Dropping && d.replicas.contains_key(&replica.id))
+        let Some(database) = database.filter(|d| !d.is_dropping() && d.replicas.contains_key(&replica.id))
         else {
             return self.discard(replica, &map).await;
         };

@@ -40,9 +40,7 @@ impl WakeQueue {
             now_ms < request.last_ms + FORGOTTEN_MS
                 && map.databases.get(&request.database).is_some_and(Database::is_asleep)
         });
-        let is_waking = |database: &&Database| {
-            !database.is_asleep() && !database.is_falling_asleep() && map.is_dormant(database, now_ms)
-        };
+        let is_waking = |database: &&Database| map.is_waking(database, now_ms);
         let mut waking = BTreeMap::<NodeId, usize>::new();
         let (mut commands, mut looks) = (Vec::new(), 0..MAX_LOOKS);
         for (request, database) in

@@ -15,7 +15,7 @@ use quorate_model::backups::RESTORED_FROM;
 use quorate_model::operation::MAX_ATTEMPTS;
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, Lsn, Operation, OperationKind,
-    OperationState, OperationStep, Phase, ReplicaId, RunState, Timeline,
+    OperationState, OperationStep, ReplicaId, RunState, Timeline,
 };
 
 /// The least time between two claims of one operation by one coordinator. Longer than two nodes can both
@@ -255,7 +255,7 @@ pub fn switchover_target(view: &ClusterView<'_>, database: &Database) -> Option<
 /// Whether the database that a restore has replaced can still take commits, which the result would lack.
 fn former_may_serve(view: &ClusterView<'_>, operation: &Operation) -> bool {
     let OperationStep::Replacing { former } = operation.step else { return false };
-    view.map.databases.get(&former).is_some_and(|former| former.phase == Phase::Dropping)
+    view.map.databases.get(&former).is_some_and(|former| former.is_dropping())
 }
 
 /// The next step of an operation on a stable database. `None` lets normal maintenance run.

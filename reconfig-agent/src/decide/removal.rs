@@ -4,7 +4,7 @@
 //! maintenance, without its delay. Neither way drops a replica that a configuration counts (safety:removal-keeps-data).
 
 use super::handover::{self, ReportsByNode, report_of};
-use quorate_model::{Database, NodeId, Phase};
+use quorate_model::{Database, NodeId};
 
 /// Why the database cannot do without the node's replica now. The text follows the database's name.
 pub fn last_safe_copy(database: &Database, node: NodeId, reports: &ReportsByNode) -> Option<String> {
@@ -14,8 +14,8 @@ pub fn last_safe_copy(database: &Database, node: NodeId, reports: &ReportsByNode
     }
     let runs = |id| report_of(database, id, reports).is_some_and(|report| report.run.is_responsive());
     match database.primary() {
-        _ if matches!(database.phase, Phase::Dropping | Phase::Following) => None,
-        _ if database.phase == Phase::Creating => Some("is being created".to_owned()),
+        _ if !database.is_served_here() => None,
+        _ if database.is_creating() => Some("is being created".to_owned()),
         _ if database.is_asleep() => {
             // A replica that sleeps reports only faults.
             let answers = |id: &_| {

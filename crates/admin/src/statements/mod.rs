@@ -140,7 +140,7 @@ pub(crate) fn rule_of(spec: &StatementSpec) -> LifecycleRule {
 
 /// Defines a table of statements. Each needs one of the life-cycle [`rules`], for the first database that it names.
 macro_rules! statements {
-    ($(#[$doc:meta])* $specs:ident, $rules:ident: $($spec:path => $rule:ident,)*) => {
+    ($(#[$doc:meta])* pub static $specs:ident, static $rules:ident: $($spec:path => $rule:ident,)*) => {
         $(#[$doc])*
         pub static $specs: &[StatementSpec] = &[$($spec),*];
         static $rules: &[LifecycleRule] = &[$(rules::$rule),*];
@@ -150,7 +150,7 @@ macro_rules! statements {
 statements! {
     /// All statements of the admin port. As a `const`, the table and the code behind it would be compiled again in every
     /// crate that names it.
-    STATEMENTS, RULES:
+    pub static STATEMENTS, static RULES:
     show_nodes::SPEC => NO_DATABASE,
     show_status::SPEC => NO_DATABASE,
     show_load::LOAD => NO_DATABASE,
@@ -290,7 +290,7 @@ statements! {
 
 statements! {
     /// Those of the database `pgbouncer`. Some have the words of others above, and another meaning.
-    PGBOUNCER_STATEMENTS, PGBOUNCER_RULES:
+    pub static PGBOUNCER_STATEMENTS, static PGBOUNCER_RULES:
     pgbouncer::POOLS => NO_DATABASE,
     pgbouncer::STATS => NO_DATABASE,
     pgbouncer::STATS_TOTALS => NO_DATABASE,

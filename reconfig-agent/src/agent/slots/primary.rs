@@ -261,7 +261,7 @@ impl Agent {
         }
         let noted =
             timeout(QUORUM_LIMIT, self.0.map.propose(Command::SetDatabaseFacts { database, facts })).await;
-        match matches!(noted, Ok(Ok(_))) && !self.map().tenants.dropped.contains_key(&database) {
+        match matches!(noted, Ok(Ok(_))) && !self.map().keeps_dropped(database) {
             true => Ok(()),
             false => Err("the names of its slots have not reached a majority of the nodes".into()),
         }

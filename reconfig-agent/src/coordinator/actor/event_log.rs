@@ -6,9 +6,7 @@ use crate::coordinator::inbox::PendingProposal;
 use crate::decide::{self, EventDraft, Trigger};
 use quorate_clock::unix_ms;
 use quorate_model::tenants::IS_NEW;
-use quorate_model::{
-    Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap, Phase,
-};
+use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
 impl Actor {
     /// The event that is to be recorded with a change, or with the end of an operation.
@@ -19,9 +17,7 @@ impl Actor {
             database: database.id,
             // A database has another name while it takes or gives up a place.
             target: match database.operation.and_then(|id| map.operations.get(&id)) {
-                Some(operation) if matches!(database.phase, Phase::Creating | Phase::Dropping) => {
-                    operation.target.clone()
-                }
+                Some(operation) if !database.is_established() => operation.target.clone(),
                 _ => map.full_name(database),
             },
             kind: EventKind::Dropped,
