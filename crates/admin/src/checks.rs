@@ -5,7 +5,7 @@ use crate::problems::{Problem, ProblemSubject};
 use crate::survey::of_missing_backups;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
-use quorate_model::{NodeId, PartitionMap};
+use quorate_model::{Command, NodeId, PartitionMap};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -22,6 +22,11 @@ pub const PASSWORD_FACT: &str = "admin_password";
 pub const BACKUPS_HINT: &str = "ALTER CLUSTER SET archive = '…' sets them up.";
 /// Findings of one check that are told.
 pub(crate) const MAX_FINDINGS: usize = 20;
+
+/// Has the doctor warn that `statement` has not ended, also after its job is cancelled. An empty one ends the warning.
+pub fn rotation_mark(secret: &str, statement: &str) -> Command {
+    Command::SetClusterSettings([(format!("{ROTATION_PREFIX}{secret}"), statement.to_owned())].into())
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct CheckResult {

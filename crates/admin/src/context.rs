@@ -25,6 +25,10 @@ pub enum Rotation {
     AdminPassword(String),
 }
 
+/// What a job needs and its record must not hold. It has no `Debug`, so that it cannot be logged.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub struct JobSecret(pub Vec<u8>);
+
 #[async_trait::async_trait]
 pub trait AdminContext: Send + Sync + 'static {
     fn node(&self) -> NodeId;
@@ -75,6 +79,26 @@ pub trait AdminContext: Send + Sync + 'static {
         what: Rotation,
         notices: &mpsc::Sender<SqlError>,
     ) -> Result<Option<String>, SqlError>;
+    /// Like [`AdminContext::rotate`]. An idempotency key begins at most one rotation.
+    async fn rotate_once(
+        &self,
+        what: Rotation,
+        key: Option<String>,
+        notices: &mpsc::Sender<SqlError>,
+    ) -> Result<Option<String>, SqlError> {
+        match key {
+            Some(_) => Err(SqlError::not_supported("this node takes no KEY for a rotation")),
+            None => self.rotate(what, notices).await,
+        }
+    }
+    /// Gives the secret to the nodes that can lead the map, which hold it in memory. Returns its id.
+    async fn share_job_secret(&self, _secret: JobSecret) -> Result<u64, SqlError> {
+        Err(SqlError::not_supported("this node holds no secrets of jobs"))
+    }
+    /// Finds a running job's secret here or on another node.
+    async fn job_secret(&self, _id: u64) -> Result<JobSecret, SqlError> {
+        Err(SqlError::not_supported("this node holds no secrets of jobs"))
+    }
     /// A new token with the addresses of some nodes. It is not valid until the map has it.
     fn generate_token(&self) -> JoinToken;
     /// `None` without a peer port.

@@ -104,8 +104,15 @@ impl Executor {
             let context = self.context.clone();
             let user = name.clone();
             let file_user = self.file_user.clone();
-            let session =
-                StatementContext { context, caller: caller.clone(), user, role, file_user, notices };
+            let session = StatementContext {
+                context,
+                caller: caller.clone(),
+                user,
+                role,
+                file_user,
+                notices,
+                job: None,
+            };
             let run = async {
                 if is_denied {
                     let needed = needed.name();

@@ -8,6 +8,7 @@ use super::permission::Permission;
 use super::result::{Column, StatementResult};
 use futures::future::BoxFuture;
 use quorate_fleet::Layout;
+use quorate_model::jobs::{JobAttempt, JobCommand};
 use quorate_model::notice_tag::{self, NoticeTag};
 use quorate_model::postgres::CollationMismatch;
 use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, SqlError};
@@ -87,7 +88,7 @@ impl<S: AdminStatement> DynStatement for S {
     }
 }
 
-/// What a statement runs in. Only [`crate::execute`] makes one.
+/// What a statement runs in. Only [`crate::execute`] and jobs make one.
 #[non_exhaustive]
 pub struct StatementContext {
     pub context: Arc<dyn AdminContext>,
@@ -97,9 +98,30 @@ pub struct StatementContext {
     /// The login of this node's file.
     pub file_user: String,
     pub notices: mpsc::Sender<SqlError>,
+    /// The map refuses this context's proposals once that attempt of a job is over.
+    pub(crate) job: Option<JobAttempt>,
 }
 
 impl StatementContext {
+    /// For the statements that a job runs on behalf of the admin who has begun it.
+    pub(crate) fn of_job(
+        context: Arc<dyn AdminContext>,
+        job: Option<JobAttempt>,
+        notices: mpsc::Sender<SqlError>,
+    ) -> StatementContext {
+        let user = "a job".to_owned();
+        let caller = AdminCaller::trusted(user.clone());
+        StatementContext {
+            context,
+            caller,
+            user,
+            role: OperatorRole::Admin,
+            file_user: String::new(),
+            notices,
+            job,
+        }
+    }
+
     /// For a statement that runs as a part of this one. Its notices are dropped.
     pub fn muted(&self) -> StatementContext {
         let (context, user, file_user) = (self.context.clone(), self.user.clone(), self.file_user.clone());
@@ -110,6 +132,7 @@ impl StatementContext {
             role: self.role,
             file_user,
             notices: mpsc::channel(1).0,
+            job: self.job,
         }
     }
 
@@ -174,6 +197,10 @@ impl StatementContext {
     }
 
     pub async fn propose(&self, command: Command) -> Result<CommandResult, SqlError> {
+        let command = match self.job {
+            Some(attempt) => Command::Atomic(vec![Command::Job(JobCommand::Check(attempt)), command]),
+            None => command,
+        };
         match self.context.propose(command).await {
             Ok(applied) => Ok(applied),
             Err(error) => Err(self.explain(error).await),
@@ -228,10 +255,10 @@ impl StatementContext {
         tag: &'static str,
         applied: CommandResult,
     ) -> Result<StatementResult, SqlError> {
-        let CommandResult::Operation { id, .. } = applied else {
+        let (CommandResult::Operation { id, .. } | CommandResult::Job(id)) = applied else {
             return Err(SqlError::internal(format!("the map answered {tag} with {applied:?}")));
         };
-        let state = if tag == "CANCEL OPERATION" { "is being rolled back" } else { "has begun" };
+        let state = if tag == "CANCEL OPERATION" { "is being cancelled" } else { "has begun" };
         self.notice(format!("operation {id} {state}; WAIT OPERATION {id} follows it to its end")).await;
         Ok(operation_result(tag, id))
     }

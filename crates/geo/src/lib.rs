@@ -59,7 +59,7 @@ impl Geo {
         sessions.set_other_region(forwarder.clone());
         sessions.set_server_agent(forwarder);
         outage::task(node.clone(), stop).spawn();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(rotation::follow(node.clone())));
+        rotation::task(node.clone(), stop).spawn();
         exchange::task(node.clone(), stop).spawn_on(&node.runtime);
     }
 }

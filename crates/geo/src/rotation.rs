@@ -1,20 +1,18 @@
-//! Replaces this cluster's region key while the regions stay paired.
-//!
-//! Every region accepts the new key before this cluster uses it, and refuses the former one only after a call with the new
-//! one. So the link works wherever a rotation is interrupted, and the next rotation cleans up.
+//! The calls between regions by which a job replaces this cluster's region key.
 
 use crate::context::GeoNode;
 use crate::link::{CallFailure, RegionLink};
-use crate::pairing::{RegionProbe, sql_error};
+use crate::pairing::RegionProbe;
 use crate::wire::{AnnounceKeys, RegionRefusal, printable};
-use quorate_model::regions::{RegionCommand, RegionKeyStep};
+use quorate_model::regions::{RegionCommand, RegionKeyStep, RegionSecret};
 use quorate_model::roster::Fingerprint;
 use quorate_model::{ClusterId, Command, Feature, Release, SqlError};
 use quorate_partition_map::MapError;
-use quorate_reconfig_agent::coordinator::failpoint;
+use quorate_tasks::{NextRun, Task, TaskFuture};
 use quorate_transport::region::RegionKey;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// Longer than the other side needs for a proposal and for the confirmation of its nodes.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
@@ -46,12 +44,21 @@ impl RegionLink {
         Ok(())
     }
 
-    pub async fn rotate_key(&self) -> Result<(), SqlError> {
-        // The next key of an interrupted rotation may have leaked with the current one, so it is replaced too.
-        if self.known().next_region_key.is_some() {
-            self.change_key().await?;
-        }
-        let lagging = self.change_key().await?;
+    /// Has every region accept the next key, and returns the step that changes to it.
+    pub async fn offer_next_key(&self) -> Result<RegionKeyStep, SqlError> {
+        let map = self.known();
+        let keys = map.regions.key.as_ref().zip(map.next_region_key.as_ref());
+        let (current, next) = keys.ok_or_else(|| SqlError::retry("the key has just changed").hint(REPEAT))?;
+        let accepted_by = self.tell_keys(hash_of(current)?, Some(hash_of(next)?)).await?.clusters;
+        Ok(RegionKeyStep::Use { key: next.clone(), accepted_by })
+    }
+
+    /// Has every region forget the keys before the current one.
+    pub async fn confirm_key(&self) -> Result<(), SqlError> {
+        let Some(hash) = self.known().regions.key.as_ref().map(hash_of).transpose()? else { return Ok(()) };
+        // A node that lags here is only refused by the other regions until it has caught up.
+        self.lagging_nodes().await;
+        let lagging = self.tell_keys(hash, None).await?.lagging;
         if lagging.is_empty() {
             return Ok(());
         }
@@ -59,26 +66,6 @@ impl RegionLink {
             format!("the key is replaced, but {} may still accept the former one", lagging.join(", "));
         Err(SqlError::unknown_completion(message)
             .hint("Start or remove those nodes, and repeat the statement."))
-    }
-
-    /// Returns the other regions' nodes that may still accept the former key.
-    async fn change_key(&self) -> Result<Vec<String>, SqlError> {
-        let generated = RegionKey::generate().map_err(|error| SqlError::internal(error.to_string()))?;
-        self.record_step(RegionKeyStep::Prepare(generated)).await.map_err(sql_error)?;
-        let map = self.known();
-        let keys = map.regions.key.as_ref().zip(map.next_region_key.as_ref());
-        let (current, next) = keys.ok_or_else(|| SqlError::retry("the key has just changed").hint(REPEAT))?;
-        let [current_hash, next_hash] = [current, next].map(|secret| {
-            RegionKey::load(secret).map(|key| key.hash).map_err(|error| SqlError::internal(error.to_string()))
-        });
-        let next_hash = next_hash?;
-        let accepted_by = self.tell_keys(current_hash?, Some(next_hash)).await?.clusters;
-        failpoint::hit("geo", "before", "use_key");
-        self.record_step(RegionKeyStep::Use { key: next.clone(), accepted_by }).await.map_err(sql_error)?;
-        failpoint::hit("geo", "after", "use_key");
-        // A node that lags here is only refused by the other regions until it has caught up.
-        self.lagging_nodes().await;
-        Ok(self.tell_keys(next_hash, None).await?.lagging)
     }
 
     async fn tell_keys(
@@ -134,6 +121,10 @@ impl RegionLink {
     }
 }
 
+fn hash_of(secret: &RegionSecret) -> Result<Fingerprint, SqlError> {
+    RegionKey::load(secret).map(|key| key.hash).map_err(|error| SqlError::internal(error.to_string()))
+}
+
 fn check_region(name: &str, probe: Option<&RegionProbe>) -> Result<(), SqlError> {
     let because = |why: &str| format!("nothing was changed, because region \"{name}\" {why}");
     let needed = Feature::AccessControl.release();
@@ -154,11 +145,11 @@ fn check_region(name: &str, probe: Option<&RegionProbe>) -> Result<(), SqlError>
     })
 }
 
-/// Replaces this node's connections to other regions when a key has changed. Runs until it is dropped.
-pub async fn follow(node: Arc<GeoNode>) {
-    let mut watch = node.link.map.watch();
-    let mut known = node.map().regions.clone();
-    while watch.changed().await.is_ok() {
+/// Replaces this node's connections to other regions when a key has changed.
+pub fn task(node: Arc<GeoNode>, stop: &CancellationToken) -> TaskFuture {
+    let task = Task::new("geo.follow_keys").on_change("map", node.link.map.watch()).until(stop);
+    let regions = node.map().regions.clone();
+    task.repeat(regions, move |known| {
         let map = node.map();
         let is_retired = known.peers().any(|(_, peer)| map.regions.with_key(&peer.key).is_none());
         if is_retired || known.key != map.regions.key {
@@ -167,6 +158,7 @@ pub async fn follow(node: Arc<GeoNode>) {
                 node.parts.sessions.reconnect_here(Some(database.id));
             }
         }
-        known = map.regions.clone();
-    }
+        *known = map.regions.clone();
+        Box::pin(async { Ok(NextRun::OnTrigger) })
+    })
 }

@@ -81,8 +81,14 @@ impl Geo {
         Box::pin(self.0.link.check_rotation())
     }
 
-    pub fn rotate_key(&self) -> BoxFuture<'_, Result<(), SqlError>> {
-        Box::pin(self.0.link.rotate_key())
+    /// Has every region accept the next key, and returns the step that changes to it.
+    pub fn offer_next_key(&self) -> BoxFuture<'_, Result<quorate_model::regions::RegionKeyStep, SqlError>> {
+        Box::pin(self.0.link.offer_next_key())
+    }
+
+    /// Has every region forget the keys before the current one.
+    pub fn confirm_key(&self) -> BoxFuture<'_, Result<(), SqlError>> {
+        Box::pin(self.0.link.confirm_key())
     }
 
     /// Returns a warning if the server has a follower that does not confirm its current logins.

@@ -11,6 +11,7 @@ pub mod exclusive;
 mod exit_record;
 pub mod health;
 pub mod http;
+mod job_secrets;
 pub mod metrics;
 pub mod pid_file;
 mod recent_log;

@@ -230,7 +230,7 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
         let count = phases.iter().filter(|name| **name == phase).count();
         gauge!(DATABASES, "phase" => phase).set(count as f64);
     }
-    let running = map.operations.values().filter(|o| !o.state.is_over()).count();
+    let running = map.operations.values().filter(|o| !o.state.is_over()).count() + map.running_jobs().count();
     gauge!(OPERATIONS_RUNNING).set(running as f64);
     let ring = context.ring();
     for state in ["alive", "suspect", "down"] {

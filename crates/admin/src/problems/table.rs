@@ -266,6 +266,12 @@ problems! {
     OperationRunning { id: String, kind: String, step: String } = "operation_running", Note, "open",
         "Operation {id} ({kind}) is running: {step}.",
         "Follow it with `quorate wait {id}`.";
+    JobRunning { id: String, kind: String, step: String } = "job_running", Note, "running",
+        "Operation {id} ({kind}) is at this step: {step}.",
+        "Follow it with `quorate wait {id}`.";
+    JobRetrying { id: String, kind: String, error: String } = "job_retrying", Degraded, "retrying",
+        "Operation {id} ({kind}) tries again after this error: {error}.",
+        "Resolve the cause, or stop the operation with `quorate cancel {id}`.";
     InTransition { phase: String } = "in_transition", Note, "switching",
         "The database is in the phase {phase}.",
         "If this lasts, look at `SHOW EVENTS`.";

@@ -4,14 +4,15 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, OperationId, SqlError};
+use quorate_model::{Command, OperationId, OperatorRole, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CANCEL", "OPERATION"],
     permission: Permission::OPERATOR,
     syntax: "CANCEL OPERATION id",
-    help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions",
+    help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions. A rotation, or the \
+        restore of a cluster or server, stops where it is, which takes an admin",
     example: "CANCEL OPERATION op7",
     parse: |cursor| Ok(Arc::new(CancelOperation { id: cursor.operation()? })),
 };
@@ -27,6 +28,14 @@ impl AdminStatement for CancelOperation {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        // Only admins begin jobs, and a leaked login must not keep a leaked secret in use.
+        if session.role < OperatorRole::Admin && session.current_map().await?.job(self.id).is_some() {
+            return Err(SqlError::permission_denied(format!(
+                "permission denied: cancelling {} takes the role admin",
+                self.id
+            ))
+            .hint("Ask an admin."));
+        }
         let command = Command::CancelOperation {
             operation: self.id,
             attempt: None,

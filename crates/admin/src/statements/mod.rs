@@ -28,6 +28,7 @@ mod logins;
 mod move_replica;
 mod objective;
 mod offers;
+mod ongoing_work;
 mod operators;
 mod parameters;
 pub(crate) mod passwords;
@@ -80,6 +81,8 @@ mod transaction;
 mod units;
 mod upgrade;
 mod wait_operation;
+
+pub use backups::RestoreJob;
 
 use super::language::cursor::TokenCursor;
 use super::language::lexer::lex;

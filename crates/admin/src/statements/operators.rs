@@ -31,9 +31,9 @@ pub const CREATE: StatementSpec = StatementSpec {
 pub const ALTER: StatementSpec = StatementSpec {
     words: &["ALTER", "OPERATOR"],
     permission: Permission::ADMIN,
-    syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p']",
+    syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p'] [KEY 'k']",
     help: "changes an operator at once, and a new password ends their sessions. Everybody may \
-        change their own password. That of the built-in admin is written to every node's file",
+        change their own password. That of the built-in admin is written to every node's file by an operation, which KEY names",
     example: "ALTER OPERATOR maria ROLE admin",
     parse: |cursor| {
         let name = cursor.name(NAME)?;
@@ -42,7 +42,7 @@ pub const ALTER: StatementSpec = StatementSpec {
         if role.is_none() && password.is_none() {
             return Err(cursor.unexpected(&["ROLE", "PASSWORD"]));
         }
-        Ok(Arc::new(OperatorChange::Alter(name, role, password)))
+        Ok(Arc::new(OperatorChange::Alter(name, role, password, cursor.key()?)))
     },
 };
 
@@ -66,7 +66,8 @@ pub(super) fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, Sq
 #[derive(Debug)]
 enum OperatorChange {
     Create(String, OperatorRole, Password),
-    Alter(String, Option<OperatorRole>, Option<Password>),
+    /// The last field is an idempotency key.
+    Alter(String, Option<OperatorRole>, Option<Password>, Option<String>),
     Drop(String),
 }
 
@@ -76,22 +77,23 @@ impl AdminStatement for OperatorChange {
     }
 
     fn permission(&self, of_spec: Permission, caller: &str) -> Permission {
-        let is_own_password = matches!(self, Self::Alter(name, None, Some(_)) if name == caller);
+        let is_own_password = matches!(self, Self::Alter(name, None, Some(_), _) if name == caller);
         if is_own_password { Permission { role: OperatorRole::Viewer, ..of_spec } } else { of_spec }
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
         let map = session.current_map().await?;
-        if let Self::Create(_, _, password) | Self::Alter(_, _, Some(password)) = self {
+        if let Self::Create(_, _, password) | Self::Alter(_, _, Some(password), _) = self {
             password.warn_if_weak(session, name).await;
         }
         if *name == session.file_user && !map.access.operators.contains_key(name) {
-            let Self::Alter(_, None, Some(password)) = self else {
+            let Self::Alter(_, None, Some(password), key) = self else {
                 return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
                     .hint("Only its password can be changed."));
             };
-            session.context.rotate(Rotation::AdminPassword(password.for_file()?), &session.notices).await?;
+            let rotation = Rotation::AdminPassword(password.for_file()?);
+            session.context.rotate_once(rotation, key.clone(), &session.notices).await?;
             return Ok(StatementResult::Done("ALTER OPERATOR"));
         }
         let name = name.clone();
@@ -100,7 +102,11 @@ impl AdminStatement for OperatorChange {
                 let operator = Operator { role: *role, verifier: password.verifier(session) };
                 ("CREATE OPERATOR", AccessCommand::CreateOperator { name, operator })
             }
-            Self::Alter(_, role, password) => {
+            Self::Alter(.., Some(_)) => {
+                return Err(SqlError::invalid_value("only the built-in admin's password takes a KEY")
+                    .hint("Leave KEY out; this change is safe to repeat."));
+            }
+            Self::Alter(_, role, password, None) => {
                 let verifier = password.as_ref().map(|password| password.verifier(session));
                 ("ALTER OPERATOR", AccessCommand::AlterOperator { name, role: *role, verifier })
             }
@@ -109,7 +115,7 @@ impl AdminStatement for OperatorChange {
         session.propose(Command::Access(command)).await?;
         match self {
             // Logins and roles are read from this node's map.
-            Self::Create(..) | Self::Alter(_, Some(OperatorRole::Admin), None) => {
+            Self::Create(..) | Self::Alter(_, Some(OperatorRole::Admin), None, _) => {
                 _ = session.fresh_map().await
             }
             Self::Alter(name, ..) | Self::Drop(name) => {

@@ -1,52 +1,56 @@
 //! `ROTATE CLUSTER KEY`, `ROTATE CA` and `ROTATE REGION KEY`.
 
 use super::StatementSpec;
-use crate::checks::ROTATION_PREFIX;
 use crate::context::Rotation;
+use crate::jobs::{self, JobRequest};
 use crate::permission::Permission;
+use crate::region_rotation::RegionKeyRotation;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, Feature, SqlError};
+use quorate_model::jobs::JobKind;
+use quorate_model::{Feature, SqlError};
 use std::sync::Arc;
 
 pub const CLUSTER_KEY: StatementSpec = StatementSpec {
     words: &["ROTATE", "CLUSTER", "KEY"],
     permission: Permission::ADMIN,
-    syntax: "ROTATE CLUSTER KEY",
+    syntax: "ROTATE CLUSTER KEY [KEY 'k']",
     help: "gives all nodes a new cluster key, and encrypted archives new keys. Every node must be up",
     example: "ROTATE CLUSTER KEY",
-    parse: |_| Ok(Arc::new(RotateKey)),
+    parse: |cursor| Ok(Arc::new(RotateKey { key: cursor.key()? })),
 };
 
 pub const CA: StatementSpec = StatementSpec {
     words: &["ROTATE", "CA"],
     permission: Permission::ADMIN,
-    syntax: "ROTATE CA [PREPARE]",
+    syntax: "ROTATE CA [PREPARE] [KEY 'k']",
     help: "gives all nodes a new CA, keys and certificates, and revokes the join tokens. Every node must be up; PREPARE: only \
         makes the CA, so that clients can trust it first",
     example: "ROTATE CA PREPARE",
-    parse: |cursor| Ok(Arc::new(RotateCa { only_prepares: cursor.accept("PREPARE") })),
+    parse: |cursor| Ok(Arc::new(RotateCa { only_prepares: cursor.accept("PREPARE"), key: cursor.key()? })),
 };
 
 pub const REGION_KEY: StatementSpec = StatementSpec {
     words: &["ROTATE", "REGION", "KEY"],
     permission: Permission { feature: Some(Feature::AccessControl), ..Permission::ADMIN },
-    syntax: "ROTATE REGION KEY",
+    syntax: "ROTATE REGION KEY [KEY 'k']",
     help: "replaces the key with which this cluster calls its paired regions, closes the former key's connections, and \
         revokes unused region tokens. Every paired region must answer",
     example: "ROTATE REGION KEY",
-    parse: |_| Ok(Arc::new(RotateRegionKey)),
+    parse: |cursor| Ok(Arc::new(RotateRegionKey { key: cursor.key()? })),
 };
 
 const CA_COLUMNS: &[Column] = &[text("certificate", "That of the new CA, as PEM.")];
 
 #[derive(Debug)]
-struct RotateKey;
+struct RotateKey {
+    key: Option<String>,
+}
 
 impl AdminStatement for RotateKey {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.current_map().await?;
-        session.context.rotate(Rotation::ClusterKey, &session.notices).await?;
+        session.context.rotate_once(Rotation::ClusterKey, self.key.clone(), &session.notices).await?;
         Ok(StatementResult::Done("ROTATE"))
     }
 }
@@ -54,6 +58,7 @@ impl AdminStatement for RotateKey {
 #[derive(Debug)]
 struct RotateCa {
     only_prepares: bool,
+    key: Option<String>,
 }
 
 impl AdminStatement for RotateCa {
@@ -64,28 +69,24 @@ impl AdminStatement for RotateCa {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         session.current_map().await?;
         let rotation = Rotation::Ca { only_prepares: self.only_prepares };
-        let certificate = session.context.rotate(rotation, &session.notices).await?;
+        let certificate = session.context.rotate_once(rotation, self.key.clone(), &session.notices).await?;
         Ok(StatementResult::Rows { tag: "ROTATE", columns: CA_COLUMNS, rows: vec![vec![certificate.into()]] })
     }
 }
 
 #[derive(Debug)]
-struct RotateRegionKey;
+struct RotateRegionKey {
+    key: Option<String>,
+}
 
 impl AdminStatement for RotateRegionKey {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let geo = session.geo()?;
-        geo.check_rotation().await?;
-        let has_tokens = session.context.map().regions.all.values().any(|region| region.0.peer.is_none());
-        // The doctor warns while this setting has a value.
-        let mark = |statement: &str| {
-            Command::SetClusterSettings([(format!("{ROTATION_PREFIX}region"), statement.to_owned())].into())
-        };
-        session.propose(mark("ROTATE REGION KEY")).await?;
-        geo.rotate_key().await?;
-        session.propose(mark("")).await?;
-        if has_tokens {
-            session.notice("the unused region tokens named the former key, and are revoked".to_owned()).await;
+        let context = session.context.as_ref();
+        let kind = JobKind::RotateRegionKey;
+        if jobs::repeated(context, &kind, self.key.as_deref(), &session.notices).await?.is_none() {
+            session.geo()?.check_rotation().await?;
+            let request = JobRequest { kind, key: self.key.clone(), secret: None };
+            jobs::run(context, &RegionKeyRotation, request, &session.notices).await?;
         }
         Ok(StatementResult::Done("ROTATE"))
     }

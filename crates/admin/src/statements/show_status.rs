@@ -137,6 +137,7 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
         task_problems(context, &map)
     );
     rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
+    rows.extend(crate::jobs::problems(&map).map(StatusRow::from));
     rows.extend(of_regions);
     rows.sort_by_key(|row| Reverse(row.problem.severity()));
     let worst = rows.first().map(|row| row.problem.severity());

@@ -2,10 +2,11 @@
 //! leader changes.
 
 use super::StatementSpec;
+use crate::jobs;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult, float, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{CommandError, Operation, OperationId, OperationState, OperationStep, SqlError};
+use quorate_model::{CommandError, OperationId, OperationState, OperationStep, OperatorRole, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -35,7 +36,15 @@ impl AdminStatement for WaitOperation {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let mut watch = session.context.map_watch();
-        session.fresh_map().await;
+        if session.fresh_map().await.job(self.id).is_some() {
+            let with_details = session.role == OperatorRole::Admin;
+            let job = jobs::follow(session.context.as_ref(), self.id, with_details, &session.notices).await?;
+            return self.result(
+                job.spec.kind.name(),
+                &job.state,
+                job.updated_ms.saturating_sub(job.started_ms),
+            );
+        }
         let mut reported: Option<OperationStep> = None;
         loop {
             let map = watch.borrow_and_update().clone();
@@ -46,8 +55,13 @@ impl AdminStatement for WaitOperation {
                 session.notice(format!("{}: {}", self.id, operation.step)).await;
                 reported = Some(operation.step.clone());
             }
-            if let Some(end) = ended(operation) {
-                return end;
+            if operation.state.is_over() {
+                let what = format!("{} of {}", operation.kind.name(), operation.target);
+                return self.result(
+                    &what,
+                    &operation.state,
+                    operation.updated_ms.saturating_sub(operation.started_ms),
+                );
             }
             if watch.changed().await.is_err() {
                 return Err(SqlError::shutdown("this node is shutting down"));
@@ -56,26 +70,18 @@ impl AdminStatement for WaitOperation {
     }
 }
 
-/// The result, once the operation has ended.
-fn ended(operation: &Operation) -> Option<Result<StatementResult, SqlError>> {
-    match &operation.state {
-        OperationState::Running | OperationState::Cancelling { .. } => None,
-        OperationState::Done => {
-            let ms = operation.updated_ms.saturating_sub(operation.started_ms) as f64;
-            let row = vec![operation.id.to_string().into(), "done".into(), ms.into()];
-            Some(Ok(StatementResult::Rows { tag: "WAIT", columns: COLUMNS, rows: vec![row] }))
+impl WaitOperation {
+    fn result(&self, what: &str, end: &OperationState, total_ms: u64) -> Result<StatementResult, SqlError> {
+        let id = self.id;
+        match end {
+            OperationState::Done => {
+                let row = vec![id.to_string().into(), "done".into(), (total_ms as f64).into()];
+                Ok(StatementResult::Rows { tag: "WAIT", columns: COLUMNS, rows: vec![row] })
+            }
+            OperationState::Failed(reason) => {
+                Err(SqlError::system(format!("{what} ({id}) failed: {reason}")))
+            }
+            _ => Err(SqlError::cancelled(format!("{what} ({id}) was cancelled"))),
         }
-        OperationState::Cancelled => Some(Err(SqlError::cancelled(format!(
-            "{} of {} ({}) was cancelled",
-            operation.kind.name(),
-            operation.target,
-            operation.id
-        )))),
-        OperationState::Failed(reason) => Some(Err(SqlError::system(format!(
-            "{} of {} ({}) failed: {reason}",
-            operation.kind.name(),
-            operation.target,
-            operation.id
-        )))),
     }
 }

@@ -5,7 +5,8 @@
 mod availability;
 mod fake;
 mod fleet;
-mod lifecycle;
+mod jobs;
+pub mod lifecycle;
 mod majors;
 mod membership;
 mod objectives;

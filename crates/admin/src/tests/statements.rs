@@ -55,7 +55,7 @@ async fn columns_are_as_promised() {
         ),
         (
             "SHOW OPERATIONS",
-            "operation, kind, database, state, step, error, started, updated, attempt, owner, key",
+            "operation, kind, database, state, step, error, started, updated, attempt, owner, key, scope",
         ),
         (
             "EXPLAIN FAILOVER a.b",

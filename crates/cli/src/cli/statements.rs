@@ -1,7 +1,7 @@
 //! What the command line takes from the admin port's table of statements.
 
 use super::client::ClientArgs;
-use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand, error::ErrorKind};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, Subcommand, error::ErrorKind};
 use quorate_admin::statements::spec_of;
 
 /// Each is the `SHOW` of that name.
@@ -40,7 +40,11 @@ fn statement(command: &str) -> String {
 impl FromArgMatches for ShowCommand {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
         let (name, matches) = matches.subcommand().ok_or_else(|| Error::new(ErrorKind::MissingSubcommand))?;
-        Ok(ShowCommand { statement: statement(name), client: ClientArgs::from_arg_matches(matches)? })
+        let suffix = if name == "operations" && matches.get_flag("all") { " ALL" } else { "" };
+        Ok(ShowCommand {
+            statement: statement(name) + suffix,
+            client: ClientArgs::from_arg_matches(matches)?,
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
@@ -50,9 +54,13 @@ impl FromArgMatches for ShowCommand {
 
 impl Subcommand for ShowCommand {
     fn augment_subcommands(command: Command) -> Command {
-        command.subcommands(
-            SHOWN.map(|name| ClientArgs::augment_args(Command::new(name)).about(about(&statement(name)))),
-        )
+        let all =
+            Arg::new("all").long("all").action(ArgAction::SetTrue).help("Add the long work that has no id");
+        command
+            .subcommands(
+                SHOWN.map(|name| ClientArgs::augment_args(Command::new(name)).about(about(&statement(name)))),
+            )
+            .mut_subcommand("operations", |operations| operations.arg(all))
     }
 
     fn augment_subcommands_for_update(command: Command) -> Command {

@@ -52,9 +52,9 @@ pub fn operation_table(operations: &[AnswerRow<'_>], replicas: &StatementAnswer)
         @for operation in operations {
             @let (state, database) = (operation.text("state"), operation.text("database"));
             tr {
-                th scope="row" { (operation.text("operation")) }
+                th scope="row" { (match operation.text("operation") { "" => "none", id => id }) }
                 td { (operation.text("kind")) }
-                td { (database_link(database)) }
+                td { @if operation.text("scope") == "database" { (database_link(database)) } @else { (database) } }
                 td { (badge(match state { "done" => "ok", "failed" => "critical", "cancelled" => "", _ => "note" }, state)) }
                 td.words {
                     @if state != "done" { (operation.text("step")) }
@@ -67,13 +67,13 @@ pub fn operation_table(operations: &[AnswerRow<'_>], replicas: &StatementAnswer)
             }
         }
     };
-    table("List of operations", &["Id", "Kind", "Database", "State", "Step", "Started"], rows)
+    table("List of operations", &["Id", "Kind", "Target", "State", "Step", "Started"], rows)
 }
 
 /// The page of an action shows it too, and fetches it from the page of events.
 pub async fn progress(visit: &PageVisit) -> Markup {
     let [operations, replicas, plan, nodes] =
-        visit.ask(["SHOW OPERATIONS", "SHOW REPLICAS", "SHOW PLAN", "SHOW NODES"]).await;
+        visit.ask(["SHOW OPERATIONS ALL", "SHOW REPLICAS", "SHOW PLAN", "SHOW NODES"]).await;
     let (running, ended): (Vec<_>, Vec<_>) =
         operations.rows().rev().partition(|row| ["running", "cancelling"].contains(&row.text("state")));
     let shown = Vec::from_iter(running.into_iter().take(RUNNING).chain(ended.into_iter().take(ENDED)));

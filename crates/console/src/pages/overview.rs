@@ -84,7 +84,7 @@ pub async fn page(visit: PageVisit) -> ConsolePage {
             "SHOW RING",
             "SHOW DATABASES",
             "SHOW AVAILABILITY",
-            "SHOW OPERATIONS",
+            "SHOW OPERATIONS ALL",
             "SHOW EVENTS",
         ])
         .await;

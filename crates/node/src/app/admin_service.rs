@@ -1,12 +1,15 @@
 //! The daemon's implementation of [`AdminContext`].
 
+use super::rotation::SecretRotation;
+use super::secret_sharing::SecretSharing;
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
-use crate::admin::context::{AdminContext, PoolView, RingRow, Rotation};
+use crate::admin::context::{AdminContext, JobSecret, PoolView, RingRow, Rotation};
 use crate::config::Config;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
 use crate::governor::exchange::{self, ThrottleReport};
 use crate::inspection::{Inspected, Inspection};
+use crate::job_secrets::HeldJobSecrets;
 use crate::reachability::Reachability;
 use crate::restart::order::{ProgramStatus, RestartRequest};
 use crate::token::{JoinToken, MAX_ADDRESSES};
@@ -50,6 +53,7 @@ pub struct AdminService {
     pub(super) audit_trail: quorate_audit::AuditTrail,
     /// When a read barrier last succeeded, or 0.
     pub(super) confirmed_ms: AtomicU64,
+    pub(super) job_secrets: Arc<HeldJobSecrets>,
 }
 
 pub struct ServingParts {
@@ -67,6 +71,16 @@ pub type Reconnecter = Box<dyn Fn(DatabaseId) -> BoxFuture<'static, Vec<NodeId>>
 
 /// Returns the local proxy's pools, and the reason for each pinned session.
 pub type PoolReporter = Box<dyn Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync>;
+
+impl AdminService {
+    pub(super) fn secret_rotation(&self) -> SecretRotation {
+        SecretRotation { map: self.map.clone(), peers: self.peers.clone(), link: self.link.clone() }
+    }
+
+    pub(super) fn secret_sharing(&self) -> SecretSharing<'_> {
+        SecretSharing { held: &self.job_secrets, map: &self.map, link: &self.link, peers: &self.peers }
+    }
+}
 
 #[async_trait::async_trait]
 impl AdminContext for AdminService {
@@ -160,7 +174,24 @@ impl AdminContext for AdminService {
         what: Rotation,
         notices: &mpsc::Sender<SqlError>,
     ) -> Result<Option<String>, SqlError> {
-        super::rotation::run(self, (&self.peers, key_holders(&self.link, &self.map)), what, notices).await
+        self.rotate_once(what, None, notices).await
+    }
+
+    async fn rotate_once(
+        &self,
+        what: Rotation,
+        key: Option<String>,
+        notices: &mpsc::Sender<SqlError>,
+    ) -> Result<Option<String>, SqlError> {
+        super::rotation::run(self, self.secret_rotation(), what, key, notices).await
+    }
+
+    async fn share_job_secret(&self, secret: JobSecret) -> Result<u64, SqlError> {
+        self.secret_sharing().share(secret).await
+    }
+
+    async fn job_secret(&self, id: u64) -> Result<JobSecret, SqlError> {
+        self.secret_sharing().find(id).await
     }
 
     fn generate_token(&self) -> JoinToken {

@@ -8,10 +8,12 @@ mod first_database;
 mod fleet;
 mod handover;
 mod inspector;
+mod jobs;
 mod majors;
 mod requests;
 mod rotation;
 mod run;
+mod secret_sharing;
 mod secrets;
 mod settings;
 mod streams;
@@ -226,6 +228,7 @@ pub async fn open(
     let operator = Arc::new(AdminService {
         audit_trail: AuditTrail::start(audit_parts, &transport_stop),
         confirmed_ms: Default::default(),
+        job_secrets: Arc::default(),
         node,
         config: own,
         postgres: postgres.clone(),
@@ -379,6 +382,7 @@ impl App {
             usage,
             backups,
         });
+        jobs::start(&self.operator, &stop);
         Ok(proxy)
     }
 

@@ -149,7 +149,12 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
     inspector.clone().history_task(&stop).spawn();
     let (identity, ring) = (operator.link.identity.clone(), operator.ring.clone());
     let users = SecretUsers { config: operator.config.clone(), secrets, identity, ring };
-    requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector), users);
+    let jobs = requests::JobParts {
+        map: operator.map.clone(),
+        link: operator.link.clone(),
+        held: operator.job_secrets.clone(),
+    };
+    requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector), users, jobs);
     service_manager::task(readiness.subscribe(), restarter.clone()).spawn();
     let removed = operator.link.directory.removed.clone();
     let on_removal = removed.clone().cancelled_owned();

@@ -64,17 +64,28 @@ pub struct SecretUsers {
     pub ring: Ring,
 }
 
-/// Blocking.
+/// Blocking. A step that this node has taken already changes nothing, even after later steps of the same rotation.
 pub fn carry_out(
     SecretUsers { config, secrets, identity, ring }: &SecretUsers,
     step: SecretStep,
 ) -> anyhow::Result<SecretsStatus> {
-    let (tls_dir, mut pending) = (&config.tls_dir, secrets.pending.lock());
+    take_step(config, secrets, identity, |keys| ring.set_keys(keys), step)
+}
+
+fn take_step(
+    config: &Config,
+    secrets: &NodeSecrets,
+    identity: &Identity,
+    set_ring_keys: impl Fn(&[[u8; 32]]),
+    step: SecretStep,
+) -> anyhow::Result<SecretsStatus> {
+    let tls_dir = &config.tls_dir;
+    let mut pending = secrets.pending.lock();
     let keys = secrets.cluster_keys.borrow().clone();
     let others = |key| keys.iter().copied().filter(move |other| *other != key);
     let set_keys = |keys: Vec<[u8; 32]>| {
         replace(&config.cluster_key_file, &cluster_keys_text(&keys))?;
-        ring.set_keys(&keys);
+        set_ring_keys(&keys);
         secrets.cluster_keys.send_replace(keys);
         anyhow::Ok(())
     };
@@ -90,7 +101,9 @@ pub fn carry_out(
             same.with_context(|| format!("{} cannot be replaced", path.display()))?;
         }
         SecretStep::AcceptKey(key) => {
-            set_keys(others(key).chain([key]).collect())?;
+            if !keys.contains(&key) {
+                set_keys(others(key).chain([key]).collect())?;
+            }
             pending.cluster_key = Some(key);
         }
         SecretStep::UseKey(key) | SecretStep::KeepOnlyKey(key) if pending.cluster_key != Some(key) => {
@@ -109,18 +122,16 @@ pub fn carry_out(
                 )?;
             }
             identity.reload()?;
-            pending.ca = Some((certificate, NodeKey::generate()?));
+            if pending.ca.as_ref().is_none_or(|(latest, _)| *latest != certificate) {
+                pending.ca = Some((certificate, NodeKey::generate()?));
+            }
         }
         SecretStep::SetCaKey(certificate, _) | SecretStep::KeepOnlyCa(certificate, _)
             if pending.ca.as_ref().is_none_or(|(latest, _)| *latest != certificate) =>
         {
             anyhow::bail!(SUPERSEDED)
         }
-        SecretStep::SetCaKey(_, Some(key)) => {
-            Authority::with_key(tls_dir, &key)?;
-            replace(&tls_dir.join(CA_KEY_FILE), &key)?;
-        }
-        SecretStep::SetCaKey(_, None) => files::remove(&tls_dir.join(CA_KEY_FILE))?,
+        SecretStep::SetCaKey(certificate, key) => set_ca_key(tls_dir, &certificate, key.as_deref())?,
         SecretStep::UseCertificate(certificate) => {
             let (_, key) = pending.ca.as_ref().context(SUPERSEDED)?;
             ensure!(authority::is_for(&certificate, key), SUPERSEDED);
@@ -145,4 +156,76 @@ pub fn carry_out(
         hosts: identity.certificate().hosts,
         lifetime_s: config.tls.node_lifetime_s,
     })
+}
+
+fn set_ca_key(tls_dir: &Path, certificate: &str, key: Option<&str>) -> anyhow::Result<()> {
+    // Once nodes store the prepared CA's key, it may leak, and no later rotation may take that CA for a new one.
+    let prepared = tls_dir.join(NEXT_CA_FILE);
+    if prepared.exists() && std::fs::read_to_string(&prepared)?.starts_with(certificate) {
+        files::remove(&prepared)?;
+    }
+    let Some(key) = key else { return Ok(files::remove(&tls_dir.join(CA_KEY_FILE))?) };
+    Authority::with_key(tls_dir, key)?;
+    replace(&tls_dir.join(CA_KEY_FILE), key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_model::NodeId;
+    use quorate_transport::authority::SigningRequest;
+    use std::collections::BTreeMap;
+    use std::path::PathBuf;
+    use std::time::SystemTime;
+
+    fn node_in(directory: &Path) -> Config {
+        let mut config: Config = toml::from_str(include_str!("../../../config/node.example.toml")).unwrap();
+        config.tls_dir = directory.to_owned();
+        config.cluster_key_file = directory.join("cluster.key");
+        config.admin.password_file = directory.join("admin.password");
+        replace(&config.cluster_key_file, &cluster_keys_text(&[[1; 32]])).unwrap();
+        replace(&config.admin.password_file, "first").unwrap();
+        Authority::create(directory).unwrap().issue(NodeId(1), directory).unwrap();
+        config
+    }
+
+    fn files_in(directory: &Path) -> BTreeMap<PathBuf, String> {
+        let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (path.clone(), std::fs::read_to_string(path).unwrap())).collect()
+    }
+
+    #[test]
+    fn repeating_any_earlier_step_changes_nothing() {
+        let home = tempfile::tempdir().unwrap();
+        let config = node_in(home.path());
+        let secrets = NodeSecrets::read(&config).unwrap();
+        let identity = Identity::load(NodeId(1), home.path()).unwrap();
+        let mut taken = vec![SecretStep::Check(SecretFile::Ca), SecretStep::Check(SecretFile::ClusterKey)];
+        let mut take = |step: SecretStep| {
+            let before = files_in(home.path());
+            let status = take_step(&config, &secrets, &identity, |_| {}, step.clone()).unwrap();
+            let after = files_in(home.path());
+            assert_ne!(after, before);
+            taken.push(step);
+            for earlier in &taken {
+                let again = take_step(&config, &secrets, &identity, |_| {}, earlier.clone()).unwrap();
+                assert_eq!(files_in(home.path()), after);
+                assert_eq!(again.next_public_key, status.next_public_key);
+            }
+            status
+        };
+        take(SecretStep::AcceptKey([2; 32]));
+        take(SecretStep::UseKey([2; 32]));
+        assert_eq!(take(SecretStep::KeepOnlyKey([2; 32])).cluster_keys, [[2; 32]]);
+        take(SecretStep::SetPassword("second".into()));
+
+        let ca = Authority::generate("next").unwrap();
+        let pem = ca.certificate_pem().to_owned();
+        replace(&home.path().join(NEXT_CA_FILE), &(pem.clone() + &ca.key_pem())).unwrap();
+        let public_key = take(SecretStep::TrustCa(pem.clone())).next_public_key;
+        assert!(!take(SecretStep::SetCaKey(pem.clone(), Some(ca.key_pem()))).has_next_ca);
+        let request = SigningRequest { node: NodeId(1), public_key, hosts: Vec::new(), lifetime_s: 3_600 };
+        take(SecretStep::UseCertificate(ca.sign(&request, SystemTime::now()).unwrap()));
+        assert_eq!(take(SecretStep::KeepOnlyCa(pem, ca.fingerprint())).authority, ca.fingerprint());
+    }
 }

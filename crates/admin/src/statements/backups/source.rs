@@ -126,3 +126,13 @@ pub fn read_foreign_option(
     }
     Ok(true)
 }
+
+/// Reads an idempotency key. A recovery key in its place is refused, because the map would keep it.
+pub fn read_key(cursor: &mut TokenCursor<'_>) -> Result<Option<String>, SqlError> {
+    let key = cursor.key()?;
+    if key.as_ref().is_some_and(|key| key.to_uppercase().contains("AGE-SECRET-KEY-")) {
+        return Err(SqlError::invalid_value("KEY names an operation, and this is a secret key")
+            .hint("Write RECOVERY KEY."));
+    }
+    Ok(key)
+}

@@ -1,6 +1,6 @@
 //! Runs every statement in every life-cycle state through `execute`, and compares the outcome with `table.txt`.
 
-mod states;
+pub mod states;
 
 use super::fake::FakeCluster;
 use crate::AdminContext;

@@ -6,7 +6,7 @@ mod views;
 
 use super::client::{AdminConnection, ClientArgs};
 use super::output::print;
-use crate::failure::reason;
+use crate::failure::{has_sqlstate, reason};
 use anyhow::Context;
 use clap::Args;
 use crossterm::terminal;
@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use tokio_postgres::error::SqlState;
 use views::TopSnapshot;
 
 /// Without a leader, three of the statements wait two seconds each.
@@ -70,9 +71,17 @@ pub async fn run(TopArgs { once, client }: TopArgs) -> anyhow::Result<()> {
 
 /// `SHOW ACTIVITY` takes a second, which sets the pace.
 async fn snapshot(connection: &AdminConnection) -> anyhow::Result<TopSnapshot> {
-    let statements = ["SHOW ACTIVITY", "SHOW STATUS", "SHOW LOAD", "SHOW OPERATIONS", "SHOW EVENTS"];
-    let tables =
-        timeout(ANSWER_LIMIT, connection.tables(statements)).await.context("the node does not answer")??;
+    let ask = |operations| {
+        connection.tables(["SHOW ACTIVITY", "SHOW STATUS", "SHOW LOAD", operations, "SHOW EVENTS"])
+    };
+    let tables = async {
+        match ask("SHOW OPERATIONS ALL").await {
+            // Release 0.9 lacks that form.
+            Err(error) if has_sqlstate(&error, &SqlState::SYNTAX_ERROR) => ask("SHOW OPERATIONS").await,
+            tables => tables,
+        }
+    };
+    let tables = timeout(ANSWER_LIMIT, tables).await.context("the node does not answer")??;
     let [activity, status, load, operations, events] = tables.map(|table| table.records());
     Ok(TopSnapshot { at_ms: quorate_clock::unix_ms(), activity, status, load, operations, events })
 }

@@ -2,7 +2,7 @@
 
 use crate::language::cursor::TokenCursor;
 use crate::statements::backups::point::read_point;
-use crate::statements::backups::source::{read_foreign, read_foreign_option};
+use crate::statements::backups::source::{read_foreign, read_foreign_option, read_key};
 use quorate_archive::planner::RestoreTarget;
 use quorate_backup::restore_plan::{RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest};
 use quorate_model::SqlError;
@@ -26,12 +26,7 @@ pub fn read_request(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<Re
         } else if matches!(origin, RestoreOrigin::Named) && cursor.accept("FROM") {
             origin = RestoreOrigin::Foreign(read_foreign(cursor)?);
         } else if key.is_none() && cursor.peek_word() == Some("key") {
-            key = cursor.key()?;
-            // The map and the audit would keep it.
-            if key.as_ref().is_some_and(|key| key.to_uppercase().contains("AGE-SECRET-KEY-")) {
-                return Err(SqlError::invalid_value("KEY names an operation, and this is a secret key")
-                    .hint("Write RECOVERY KEY."));
-            }
+            key = read_key(cursor)?;
         } else if let RestoreOrigin::Foreign(archive) = &mut origin
             && read_foreign_option(archive, cursor)?
         {

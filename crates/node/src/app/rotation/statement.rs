@@ -1,0 +1,101 @@
+//! What the node that takes a rotation's statement does: it checks all nodes, makes the secret and begins the job.
+
+use super::job::{NodeStatuses, SecretRotation, file_of, stopped};
+use crate::admin::context::{AdminContext, Rotation};
+use crate::admin::jobs::{self, JobRequest, JobSecret};
+use crate::rotation::steps::SecretStep;
+use quorate_model::SqlError;
+use quorate_model::jobs::JobKind;
+use quorate_transport::authority::{self, Authority, NEXT_CA_FILE};
+use quorate_transport::files::Secrecy;
+use std::collections::BTreeSet;
+use tokio::sync::mpsc;
+
+/// Ends the certificate in [`NEXT_CA_FILE`]. The key follows.
+const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
+
+/// Returns the certificate of a new CA.
+pub async fn run(
+    context: &dyn AdminContext,
+    program: SecretRotation,
+    rotation: Rotation,
+    key: Option<String>,
+    notices: &mpsc::Sender<SqlError>,
+) -> Result<Option<String>, SqlError> {
+    let mut kind = kind_of(&rotation, String::new());
+    if let Some(job) = jobs::repeated(context, &kind, key.as_deref(), notices).await? {
+        return Ok(job.spec.kind.certificate().map(str::to_owned));
+    }
+    // A second rotation would replace the CA that clients were just prepared for.
+    if let Some(other) = context.map().conflicting_job(&kind)
+        && matches!(other.spec.kind, JobKind::RotateCa { .. })
+    {
+        return Err(SqlError::in_use(format!("operation {} is rotating the CA already", other.id))
+            .hint(format!("WAIT OPERATION {} waits until it ends.", other.id)));
+    }
+    jobs::await_turn(context, &kind, notices).await?;
+    let statuses = check_nodes(context, &program, &kind).await?;
+    let secret = match &rotation {
+        Rotation::ClusterKey => {
+            // The job needs the former keys for the archives, even after the nodes have forgotten them.
+            let former = BTreeSet::from_iter(statuses.into_values().flat_map(|status| status.cluster_keys));
+            Some([rand::random::<[u8; 32]>()].into_iter().chain(former).flatten().collect())
+        }
+        Rotation::Ca { only_prepares } => {
+            let authority = next_ca(context, &statuses).await?;
+            kind = kind_of(&rotation, authority.certificate_pem().to_owned());
+            (!only_prepares).then(|| authority.key_pem().into_bytes())
+        }
+        Rotation::AdminPassword(password) => Some(password.clone().into_bytes()),
+    };
+    let job = jobs::run(context, &program, JobRequest { kind, key, secret: secret.map(JobSecret) }, notices)
+        .await?;
+    Ok(job.spec.kind.certificate().map(str::to_owned))
+}
+
+fn kind_of(rotation: &Rotation, certificate: String) -> JobKind {
+    match rotation {
+        Rotation::ClusterKey => JobKind::RotateClusterKey,
+        Rotation::Ca { only_prepares: true } => JobKind::PrepareCa { certificate },
+        Rotation::Ca { only_prepares: false } => JobKind::RotateCa { certificate },
+        Rotation::AdminPassword(_) => JobKind::RotateAdminPassword,
+    }
+}
+
+async fn check_nodes(
+    context: &dyn AdminContext,
+    program: &SecretRotation,
+    kind: &JobKind,
+) -> Result<NodeStatuses, SqlError> {
+    let nodes = Vec::from_iter(context.map().nodes.keys().copied());
+    program.ask_all(&nodes, None, |_| SecretStep::Check(file_of(kind))).await.map_err(|why| {
+        SqlError::wrong_state(format!("nothing was changed, because every node must take part; {why}"))
+            .hint("Start that node, or remove it for good with REMOVE NODE. Its daemon must be able to write the secret's folder.")
+    })
+}
+
+/// Returns the CA that was prepared here, since clients may have it already, or else a new one.
+async fn next_ca(context: &dyn AdminContext, statuses: &NodeStatuses) -> Result<Authority, SqlError> {
+    let prepared =
+        Vec::from_iter(statuses.iter().filter(|(_, status)| status.has_next_ca).map(|(node, _)| *node));
+    if let Some(other) = prepared.first().filter(|_| !prepared.contains(&context.node())) {
+        let name = context.map().name_of(*other);
+        return Err(SqlError::wrong_state(format!("{name} has prepared a new CA"))
+            .hint(format!("Run the statement at {name}.")));
+    }
+    if prepared.is_empty() && context.signers().await.is_empty() {
+        return Err(SqlError::wrong_state("no node has the CA's key, so the CA is your own")
+            .hint("On every node in turn: add the new CA to ca.pem; then replace node.pem and node.key; then remove the former CA."));
+    }
+    let directory = context.config().tls_dir.clone();
+    let load_or_make = move || {
+        let stored = std::fs::read_to_string(directory.join(NEXT_CA_FILE)).unwrap_or_default();
+        if let Some((certificate, key)) = stored.split_once(CERTIFICATE_END) {
+            return Authority::from_pem(&format!("{certificate}{CERTIFICATE_END}"), key);
+        }
+        let new = Authority::generate(&format!("quorate cluster {:08x}", rand::random::<u32>()))?;
+        let content = new.certificate_pem().to_owned() + &new.key_pem();
+        authority::write(&directory, NEXT_CA_FILE, &content, Secrecy::Secret).map(|()| new)
+    };
+    tokio::task::spawn_blocking(load_or_make).await.map_err(stopped)?.map_err(stopped)
+}
