@@ -22,6 +22,8 @@ pub struct JoinedCluster {
     daemons: BTreeMap<u16, Child>,
     starts: u32,
     pub token: String,
+    /// Daemons that start from now on take failpoints.
+    pub failpoints: bool,
 }
 
 /// Runs `body` against three nodes with the database of the demo. `settings` is what `init --set` takes.
@@ -43,8 +45,14 @@ pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow:
     let outcome = block_on(async {
         let directory = scratch::create_in(scratch::for_tests())?;
         let base_port = ports::free_base(MACHINES)?;
-        let mut cluster =
-            JoinedCluster { directory, base_port, daemons: BTreeMap::new(), starts: 0, token: String::new() };
+        let mut cluster = JoinedCluster {
+            directory,
+            base_port,
+            daemons: BTreeMap::new(),
+            starts: 0,
+            token: String::new(),
+            failpoints: false,
+        };
         let steps = body(&mut cluster);
         let outcome = tokio::time::timeout(BODY_LIMIT, steps).await.unwrap_or_else(|late| Err(late.into()));
         let directory = cluster.directory.clone();
@@ -60,7 +68,8 @@ pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow:
 }
 
 impl JoinedCluster {
-    async fn found(&mut self, settings: &str) -> anyhow::Result<()> {
+    /// Makes the three nodes of [`with_joined`].
+    pub async fn found(&mut self, settings: &str) -> anyhow::Result<()> {
         let made = self
             .enrol(1, &["init", "--name", "test-1", "--node-name", "m1", "--json", "--set", settings])
             .await?;
@@ -101,6 +110,7 @@ impl JoinedCluster {
             .env("QUORATE_CONFIG", self.node(machine).config)
             .env("QUORATE_ADMIN_PASSWORD", "admin");
         command.envs([("QUORATE_DATABASE", DEMO_DATABASE), ("QUORATE_PASSWORD", "demo")]);
+        command.envs(self.failpoints.then_some(("FAILPOINTS", "")));
         Ok(command)
     }
 

@@ -29,6 +29,34 @@ pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<Str
     .await
 }
 
+/// Gives a job's statement to the leader, which dies at `point` and takes the client's session with it.
+///
+/// Returns that node and the job's id, once another leader has claimed the job.
+pub async fn interrupt_job(
+    nodes: &[Node],
+    order: &str,
+    key: &str,
+    point: &str,
+) -> anyhow::Result<(Node, String)> {
+    let leader = failpoints::leader_of(nodes).await?;
+    failpoints::arm(&leader, point).await?;
+    let client = AdminClient::open([&leader]).await?;
+    let reply = client.rows_within(&format!("{order} KEY '{key}'"), OPERATION_LIMIT).await;
+    ensure!(reply.is_err(), "the job ended before {point}");
+    wait::until_true(&format!("the session's end after {reply:?}"), BEGIN_LIMIT, || {
+        client.session.client.is_closed()
+    })
+    .await?;
+    let admin = AdminClient::open(nodes.iter().filter(|node| node.name != leader.name)).await?;
+    let id = admin.until_row("SHOW OPERATIONS", &[("key", key)], BEGIN_LIMIT).await?.text("operation")?;
+    wait::until("another leader claims the job", BEGIN_LIMIT, async || {
+        let row = row(&admin, &id).await?;
+        Ok(if row.text("owner")? == leader.name { Err(row) } else { Ok(()) })
+    })
+    .await?;
+    Ok((leader, id))
+}
+
 /// Cancels an operation and waits for its rollback.
 pub async fn cancel(admin: &AdminClient, operation: &str, limit: Duration) -> anyhow::Result<()> {
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;

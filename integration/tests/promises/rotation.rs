@@ -1,22 +1,33 @@
 //! Promise: the cluster key, the CA and the admin password are replaced while clients work, and the former ones then
-//! open nothing.
+//! open nothing. A rotation ends without its client and its first leader.
 
 use anyhow::ensure;
 use quorate_integration::backups;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::joined::{JoinedCluster, with_joined};
+use quorate_integration::joined::{JoinedCluster, machine_of, with_empty_machines};
 use quorate_integration::ledger::LedgerPlan;
-use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, Ledger, driver, wait};
+use quorate_integration::operations::{self, OPERATION_LIMIT};
+use quorate_integration::{
+    AdminClient, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, driver, size, wait, with_cluster,
+};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
 
 /// Nobody has its secret half.
 const RECOVERY_KEY: &str = "age1jdsuqcxef065wpv9u32glnfm5wvcn7qwuvwt8zaps8w6f8r5d32sf5cmnm";
 const FILES: [&str; 5] = ["cluster.key", "tls/ca.pem", "tls/ca.key", "tls/node.pem", "tls/node.key"];
+/// Each statement with a file that it replaces, and a failpoint at which that file has both secrets.
+const INTERRUPTIONS: [(&str, &str, &str); 3] = [
+    ("ROTATE CA", "tls/ca.pem", "job::after_replace_ca_key"),
+    ("ROTATE CLUSTER KEY", "cluster.key", "job::after_use_secret"),
+    ("ROTATE CA", "tls/ca.pem", "job::before_refuse_former_secret"),
+];
 
 #[test]
 fn secrets_are_replaced_under_load_and_the_former_ones_are_refused() {
-    with_joined("", async |cluster| {
+    with_empty_machines(async |cluster| {
+        cluster.failpoints = true;
+        cluster.found("").await?;
         let (admin, store) = (cluster.admin(1).await?, cluster.directory().join("archive"));
         std::fs::create_dir(&store)?;
         admin.rows(&format!("ALTER CLUSTER SET archive_recovery_key = '{RECOVERY_KEY}'")).await?;
@@ -70,6 +81,11 @@ fn secrets_are_replaced_under_load_and_the_former_ones_are_refused() {
         cluster.add(4).await?;
         ledger.end(&entry[0]).await?.verify()?;
 
+        for (order, file, point) in INTERRUPTIONS.into_iter().take(size::pick(1, INTERRUPTIONS.len())) {
+            finish_without_client_and_leader(cluster, order, file, point).await?;
+        }
+        let admin = cluster.admin(1).await?;
+
         // WAL from before and after, under the archive's two keys, and read by nodes that never had the former cluster key.
         let count = "SELECT count(*) FROM ledger";
         backups::restore(&cluster.admin(4).await?, &format!("{DEMO_DATABASE} TO demo.copy")).await?;
@@ -82,6 +98,36 @@ fn secrets_are_replaced_under_load_and_the_former_ones_are_refused() {
         );
         replace_password(cluster, &admin).await
     });
+}
+
+async fn finish_without_client_and_leader(
+    cluster: &mut JoinedCluster,
+    order: &str,
+    file: &str,
+    point: &str,
+) -> anyhow::Result<()> {
+    let paths = [1, 2, 3, 4].map(|machine| cluster.home(machine).join(file));
+    let contents = || paths.iter().map(std::fs::read_to_string).collect::<Result<BTreeSet<_>, _>>();
+    let former = std::fs::read_to_string(&paths[0])?;
+    let nodes = [1, 2, 3, 4].map(|machine| cluster.node(machine));
+    let (leader, job) = operations::interrupt_job(&nodes, order, point, point).await?;
+    let victim = machine_of(&leader.name)?;
+    cluster.ended(victim).await?;
+    let admin = cluster.admin(victim % 4 + 1).await?;
+    let waiting = [("key", point), ("state", "running"), ("error", leader.name.as_str())];
+    admin.until_row("SHOW OPERATIONS", &waiting, HEAL_LIMIT).await?;
+    let midway = std::fs::read_to_string(cluster.home(victim).join(file))?;
+    ensure!(midway != former && midway.contains(former.trim()), "{file} does not have both secrets");
+
+    cluster.start(victim).await?;
+    admin.wait_operation(&job, OPERATION_LIMIT).await?;
+    let replaced = contents()?;
+    let is_only_the_new =
+        |content: &String| !content.contains(former.trim()) && midway.contains(content.trim());
+    ensure!(replaced.len() == 1 && replaced.iter().all(is_only_the_new), "{file} after {point}");
+    admin.rows(&format!("{order} KEY '{point}'")).await?;
+    ensure!(contents()? == replaced, "the same key has begun another rotation");
+    cluster.healthy(&[1, 2, 3, 4]).await.map(drop)
 }
 
 fn read(cluster: &JoinedCluster, machine: u16) -> anyhow::Result<[String; 5]> {
@@ -145,4 +191,43 @@ async fn replace_password(cluster: &JoinedCluster, admin: &AdminClient) -> anyho
         Ok(if found.contains("ALTER OPERATOR admin PASSWORD") { Ok(()) } else { Err(found) })
     })
     .await
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn rotations_and_a_restore_work_beside_the_previous_release() {
+    let Some(previous) = binaries::previous_release().unwrap() else { return };
+    with_cluster(
+        ClusterOptions { nodes: 3, first: Some(previous), ..ClusterOptions::default() },
+        async |cluster| {
+            let store = cluster.directory().join("archive");
+            std::fs::create_dir(&store)?;
+            let admin = AdminClient::open([cluster.node("n1")?]).await?;
+            let prepared =
+                admin.rows_within("ROTATE CA PREPARE", HEAL_LIMIT).await?[0].text("certificate")?;
+            cluster.use_binary(binaries::quorate()?);
+            cluster.stop_node("n1").await?;
+            cluster.start_node("n1").await?;
+            cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+
+            let admin = AdminClient::open([cluster.node("n1")?]).await?;
+            let (_, refusal) = admin.expect_error("ROTATE CA KEY 'k'").await?;
+            ensure!(refusal.contains("on every node"), "{refusal}");
+            ensure!(admin.rows_within("ROTATE CA", HEAL_LIMIT).await?[0].text("certificate")? == prepared);
+            admin.rows_within("ROTATE CLUSTER KEY", HEAL_LIMIT).await?;
+            ensure!(!format!("{:?}", admin.rows("CHECK CLUSTER").await?).contains("has begun and not ended"));
+
+            let app = cluster.node("n1")?.app();
+            admin.rows(&format!("ALTER CLUSTER SET archive = '{}'", store.display())).await?;
+            backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
+            app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS number").await?;
+            let point = backups::as_of(std::time::SystemTime::now());
+            admin.rows_within(&format!("SHOW RESTORE POINTS {DEMO_DATABASE}"), HEAL_LIMIT).await?;
+            admin.run_operation(&format!("DROP DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+            let restore = format!("RESTORE SERVER demo FROM ARCHIVE '{}' {point}", store.display());
+            ensure!(admin.rows_within(&restore, OPERATION_LIMIT).await?[0].text("outcome")? == "restored");
+            ensure!(app.session().await?.value("TABLE kept").await?.as_deref() == Some("7"));
+            Ok(())
+        },
+    );
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{RegionPair, SETTLE_LIMIT, with_regions};
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, Cluster, ClusterOptions, failpoints};
+use quorate_integration::{AdminClient, Cluster, ClusterOptions, failpoints, operations};
 use quorate_model::regions::RegionSecret;
 use quorate_transport::region::RegionKey;
 use quorate_transport::{PeerStream, read_frame};
@@ -65,13 +65,18 @@ fn an_interrupted_rotation_keeps_the_link_and_a_cut_link_is_reported() {
     with_regions(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |regions| {
         regions.copy_demo().await?;
         let through_west = regions.cluster(West).nodes()[0].app();
-        let session = through_west.session().await?;
+        let mut session = through_west.session().await?;
         for step in ["geo::before_use_key", "geo::after_use_key"] {
-            let victim = regions.cluster(West).node("n3")?.clone();
-            failpoints::arm(&victim, step).await?;
-            ensure!(AdminClient::open([&victim]).await?.rows(ROTATE).await.is_err());
+            let former = key_on_disk(regions.cluster(West)).await?.hash;
+            let (victim, job) =
+                operations::interrupt_job(regions.cluster(West).nodes(), ROTATE, step, step).await?;
             failpoints::wait_dead(regions.cluster(West), &victim, step).await?;
             regions.cluster_mut(West).start_node(&victim.name).await?;
+            regions.admin(West).await?.wait_operation(&job, SETTLE_LIMIT).await?;
+            ensure!(key_on_disk(regions.cluster(West)).await?.hash != former, "{step}");
+            if victim.client == through_west.port {
+                session = through_west.session().await?;
+            }
             are_connected([East, West].map(|side| regions.cluster(side))).await.context(step)?;
             the_former_key_opens_nothing(regions.cluster(West), regions.cluster(East)).await.context(step)?;
             session.run("SELECT 1").await?;
