@@ -1,6 +1,7 @@
 //! The Rust and Markdown files of the repository.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -31,10 +32,19 @@ pub fn code(sources: &Sources) -> impl Iterator<Item = (&str, Vec<String>)> {
         |path: &str| path.ends_with(".rs") && !path.contains("/tests/") && !path.ends_with("tests.rs");
     sources.iter().filter(move |(path, _)| is_code(path)).map(|(path, text)| {
         let mut words = Vec::new();
-        // The compiler reports files that cannot be tokenised.
-        flatten(text.parse().unwrap_or_default(), &mut words);
+        flatten(tokens(text), &mut words);
         (path.as_str(), words)
     })
+}
+
+/// Cached, because several checks read the same files and tokenising takes most of their time.
+pub fn tokens(text: &str) -> TokenStream {
+    thread_local! {
+            static CACHE: RefCell<BTreeMap<String, TokenStream>> = RefCell::default();
+    }
+    // The compiler reports files that cannot be tokenised.
+    let tokenise = || text.parse().unwrap_or_default();
+    CACHE.with_borrow_mut(|cache| cache.entry(text.to_owned()).or_insert_with(tokenise).clone())
 }
 
 fn flatten(stream: TokenStream, words: &mut Vec<String>) {

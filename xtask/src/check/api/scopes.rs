@@ -1,8 +1,8 @@
 //! Reads what each module of the libraries defines and imports.
 
 use super::macros;
-use crate::check::sources::Sources;
-use anyhow::{Context, anyhow};
+use crate::check::sources::{self, Sources};
+use anyhow::Context;
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, HashMap};
 use syn::{Attribute, Fields, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
@@ -60,7 +60,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn file(&mut self, module: &str, directory: &str, path: &str) -> anyhow::Result<()> {
         let text = self.sources.get(path).with_context(|| format!("{module} has no file"))?;
-        let tokens = text.parse().map_err(|error| anyhow!("{path}: {error}"))?;
+        let tokens = sources::tokens(text);
         self.items(module, directory, parse_items(tokens).context(path.to_owned())?)
     }
 
