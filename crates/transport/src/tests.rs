@@ -3,6 +3,7 @@
 
 mod enrolment;
 mod recorded;
+mod requests;
 mod shared;
 
 use crate::authority::Authority;
