@@ -180,6 +180,16 @@ fn as_owner<T>(pid: u32, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
     outcome
 }
 
+#[deprecated(note = "use `memory`")]
+pub fn data_bytes(pid: u32) -> Option<u64> {
+    memory(pid).map(|memory| memory.data)
+}
+
+#[deprecated(note = "use `memory`")]
+pub fn private_bytes(pid: u32) -> Option<u64> {
+    memory(pid).map(|memory| memory.private)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

@@ -69,6 +69,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn record_usage(&self) -> Vec<NodeId>;
     /// Which nodes answer within a short deadline.
     async fn reachability(&self) -> Reachability;
+    #[deprecated(note = "use `reachability`")]
+    async fn attendance(&self) -> Reachability {
+        self.reachability().await
+    }
     /// See [`quorate_partition_map::MapHandle::recover`].
     async fn recover_map(&self, lost: BTreeSet<NodeId>) -> Result<(), MapError>;
     /// The nodes that answer and have the authority's key.
@@ -125,6 +129,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn suspect(&self, node: NodeId) -> Result<(), SqlError>;
     /// Passes an order to a node.
     async fn request_restart(&self, node: NodeId, order: RestartRequest) -> Result<ProgramStatus, SqlError>;
+    #[deprecated(note = "use `request_restart`")]
+    async fn order_restart(&self, node: NodeId, order: RestartRequest) -> Result<ProgramStatus, SqlError> {
+        self.request_restart(node, order).await
+    }
     /// This node's file.
     fn config(&self) -> &Config;
     /// `None` if the node does not answer in time.

@@ -6,7 +6,7 @@ use crate::inspection::{Inspected, Inspection};
 use quorate_fleet::{Layout, Observations};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap};
+use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use quorate_transport::Request;
@@ -84,4 +84,23 @@ pub(crate) fn drain_goal_text(goal: DrainGoal, until_ms: u64, is_done: bool) -> 
     } else {
         format!("{} until {}", goal.name(), iso8601(until_ms))
     }
+}
+
+#[deprecated(note = "use `quorate_fleet::DISK_HINT`")]
+pub const DISK_HINT: &str = quorate_fleet::DISK_HINT;
+
+#[deprecated(note = "use `PartitionMap::require`")]
+#[allow(deprecated)]
+pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), SqlError> {
+    if map.all_understand(release) {
+        return Ok(());
+    }
+    Err(SqlError::wrong_state(format!("{statement} needs release {release} or later on every node"))
+        .hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
+}
+
+#[deprecated(note = "use `PartitionMap::require`")]
+#[allow(deprecated)]
+pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), SqlError> {
+    require(map, Release::V0_6, statement)
 }

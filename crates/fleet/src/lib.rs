@@ -4,6 +4,7 @@
 //! sees its effect.
 
 mod balance;
+mod deprecated;
 mod dispatch;
 mod drain;
 mod explain;
@@ -33,3 +34,6 @@ pub use settings::{FleetSettings, RESERVED_DISK_FACT};
 
 // Their names in release 0.8.
 pub use FleetReconciler as FleetKeeper;
+
+#[allow(deprecated)]
+pub use deprecated::{BALANCE_MODE, FleetSetting};

@@ -13,6 +13,8 @@ pub const MAX_API_TOKENS: usize = 256;
 pub const MAX_GRANTS: usize = 10_000;
 /// Orders that are kept, beside the events.
 pub const MAX_AUDIT_RECORDS: usize = 512;
+#[deprecated(note = "use `MAX_AUDIT_RECORDS`")]
+pub const MAX_ORDERS: usize = MAX_AUDIT_RECORDS;
 /// Those among them that anybody may give, so that a viewer cannot push the others out.
 pub const MAX_MINOR_ORDERS: usize = 64;
 /// The cluster setting, and the node fact from a node's file, that hold the name of a [`TlsRule`].

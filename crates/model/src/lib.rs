@@ -12,6 +12,7 @@ mod authorship;
 pub mod availability;
 pub mod backups;
 pub mod command;
+mod deprecated;
 pub mod event;
 mod extensible;
 pub mod facts;

@@ -118,6 +118,11 @@ impl Gate {
         idle.filter_map(|slot| Some(slot.backend()?.pid.unsigned_abs())).collect()
     }
 
+    #[deprecated(note = "use `set_cpu_treatment`")]
+    pub fn set_cpu_group(&self, group: Option<PathBuf>) {
+        self.set_cpu_treatment(group.map_or(CpuTreatment::Nicer(0), CpuTreatment::Group));
+    }
+
     pub fn set_cpu_treatment(&self, treatment: CpuTreatment) {
         *self.cpu_treatment.lock() = treatment;
     }

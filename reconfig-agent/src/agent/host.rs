@@ -144,6 +144,11 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     fn real(&self) -> Option<&Instance> {
         None
     }
+    #[deprecated(note = "use `Instance::check_primary`")]
+    async fn has_lost_slot(&self) -> bool {
+        let Some(instance) = self.real() else { return false };
+        instance.check_primary().await.is_ok_and(|check| check.has_lost_slot)
+    }
     /// See [`Instance::impairment`].
     fn impairment(&self, _leads: bool) -> Option<String> {
         None

@@ -17,6 +17,11 @@ impl Instance {
         let _ = self.inner.wal_source.set(tunnel.wal_source());
     }
 
+    #[deprecated(note = "use `set_tunnel`")]
+    pub fn set_tunnel_status(&self, tunnel: std::sync::Arc<crate::tunnel::StandbyStatus>) {
+        let _ = self.inner.tunnel.set(tunnel);
+    }
+
     /// Whether this standby needs WAL that its primary has recycled, and so can never stream.
     pub fn is_log_gone(&self) -> bool {
         self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_wal_gone())

@@ -253,3 +253,6 @@ impl Instance {
         self.inner.seed.subscribe()
     }
 }
+
+#[deprecated(note = "use `quorate_model::CopyProgress`")]
+pub type SeedProgress = quorate_model::CopyProgress;

@@ -30,6 +30,11 @@ pub struct PrimaryCheck {
 }
 
 impl Instance {
+    #[deprecated(note = "use `check_primary`")]
+    pub async fn has_lost_slot(&self) -> bool {
+        self.check_primary().await.is_ok_and(|check| check.has_lost_slot)
+    }
+
     /// Creates missing or lost slots and drops those of replicas not in `names`. Returns false if the caller must retry,
     /// for example because a walsender still uses an unwanted slot.
     pub async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {

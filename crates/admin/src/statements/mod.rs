@@ -10,7 +10,7 @@ mod backups;
 mod cancel_operation;
 mod check_cluster;
 mod check_database;
-mod create_database;
+pub mod create_database;
 mod create_server;
 mod drain;
 pub mod driver_settings;
@@ -320,3 +320,8 @@ statements! {
 
 const PGBOUNCER_HELP: StatementSpec =
     StatementSpec { parse: |_| Ok(Arc::new(show_help::ShowHelp(PGBOUNCER_STATEMENTS))), ..show_help::SPEC };
+
+#[deprecated(note = "use `driver_settings`")]
+pub mod settings {
+    pub use super::driver_settings::{DEALLOCATE, DISCARD, RESET, SET, is_known, parse};
+}

@@ -153,3 +153,11 @@ impl Availability {
         self.dropped.remove(&server);
     }
 }
+
+/// Year, month and day of a count of days since 1970-01-01.
+#[deprecated(note = "use `chrono::NaiveDate`")]
+pub fn civil_date(days: u64) -> (u64, u64, u64) {
+    use chrono::{Datelike, Days, NaiveDate};
+    let date = NaiveDate::default().checked_add_days(Days::new(days)).unwrap_or(NaiveDate::MAX);
+    (date.year().unsigned_abs().into(), date.month().into(), date.day().into())
+}

@@ -25,7 +25,7 @@ impl PartitionMap {
         self.all_nodes_run(feature.release(), counts_joining)
     }
 
-    fn all_nodes_run(&self, release: Release, counts_joining: bool) -> bool {
+    pub(crate) fn all_nodes_run(&self, release: Release, counts_joining: bool) -> bool {
         let joining = self.roster.joining.values().filter(|_| counts_joining);
         let mut records = self.nodes.values().chain(joining.map(|node| &node.record));
         self.held_release().is_none_or(|held| held >= release)
