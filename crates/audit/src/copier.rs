@@ -4,7 +4,7 @@ use crate::policy::{AuditExtent, AuditIndex, AuditLimits, AuditSegment};
 use crate::service::{ExtendSegment, OfferSegments};
 use crate::state::{AuditState, RETRY_PAUSE, UPKEEP_PERIOD};
 use quorate_model::NodeId;
-use quorate_tasks::{KeyedTasks, NextRun, Task, TaskFuture, TaskResult, progress, waiting};
+use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, progress, waiting};
 use quorate_transport::CallError;
 use quorate_transport::TypedCalls;
 use std::collections::BTreeSet;
@@ -80,6 +80,7 @@ impl Copier {
             .subject(keeper)
             .woken_by("record")
             .woken_by("lost node")
+            .backoff(Backoff::new(RETRY_PAUSE, RETRY_PAUSE))
             .repeat(copier, |copier| Box::pin(copier.run()))
     }
 

@@ -7,7 +7,7 @@ use crate::store::AuditStore;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::{NodeId, PartitionMap};
-use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, run_blocking};
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -119,12 +119,12 @@ impl AuditState {
         work: impl FnOnce(&mut AuditStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let state = self.clone();
-        let working = tokio::task::spawn_blocking(move || {
+        let working = run_blocking(move || {
             let mut slot = state.store.lock();
             let store = slot.take().map_or_else(|| AuditStore::open(&state.parts.directory), Ok)?;
             work(slot.insert(store))
         });
-        working.await?
+        working.await
     }
 
     pub fn note_write(&self, error: Option<&io::Error>) {

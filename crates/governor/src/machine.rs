@@ -6,7 +6,7 @@ use quorate_config::ThrottleConfig;
 use quorate_model::Facts;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, MEMORY_FACT};
 use quorate_reconfig_agent::instance::DiskSpace;
-use quorate_tasks::{NextRun, Task, TaskResult, waiting};
+use quorate_tasks::{NextRun, Task, TaskResult, run_blocking, waiting};
 use quorate_throttle::process::kilobytes;
 use rustix::fs::{Mode, OFlags};
 use std::path::{Path, PathBuf};
@@ -119,10 +119,9 @@ impl Sensors {
 
     pub async fn read(&self) -> Readings {
         let directory = self.replicas_dir.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            (DiskSpace::of(&directory).ok(), memory(), io_percent(), cpu_ticks())
-        });
-        let (space, memory, io_percent, ticks) = read.await.unwrap_or_default();
+        let read =
+            run_blocking(move || (DiskSpace::of(&directory).ok(), memory(), io_percent(), cpu_ticks()));
+        let (space, memory, io_percent, ticks) = read.await;
         let before = std::mem::replace(&mut *self.ticks.lock(), ticks);
         Readings {
             disk: space.map(|space| (space.free_bytes, space.total_bytes)),
@@ -148,10 +147,10 @@ async fn probe_flushes(path: PathBuf, board: &Board, probed: &Mutex<Readings>) -
     if !board.config.cycle || !board.attention().has_objectives {
         return Ok(NextRun::OnTrigger);
     }
-    let mut flushing = tokio::task::spawn_blocking(move || flush(&path));
+    let mut flushing = Box::pin(run_blocking(move || flush(&path)));
     let took = loop {
         match timeout(FLUSH_DEADLINE, &mut flushing).await {
-            Ok(took) => break took?,
+            Ok(took) => break took,
             Err(_) => probed.lock().flush_ms.push(FLUSH_DEADLINE.as_millis() as u64),
         }
     };

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate_clock::background;
 use quorate_model::{ServerId, Term};
 use quorate_proxy::CpuTreatment;
-use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, run_blocking};
 use quorate_throttle::cgroup::{self, CgroupVersion, CpuClaim, CpuGroup, CpuGroups, CpuShare};
 use quorate_throttle::priorities;
 use quorate_throttle::process::{self, ProcessRole};
@@ -92,7 +92,7 @@ impl ShareTask {
         let board = self.board.clone();
         let keeper = self.keeper.clone();
         // Moving a process takes the kernel some milliseconds.
-        tokio::task::spawn_blocking(move || keeper.lock().step(&board)).await??;
+        run_blocking(move || keeper.lock().step(&board)).await?;
         Ok(NextRun::Within(PACE))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::health::Readiness;
 use crate::restart::Restarter;
-use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, run_blocking};
 use sd_notify::NotifyState;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -28,6 +28,6 @@ async fn report(now: Readiness, restarter: &Restarter) -> TaskResult {
         let state = if is_stopping { NotifyState::Stopping } else { NotifyState::Ready };
         sd_notify::notify(&[state, NotifyState::Status(&status)])
     };
-    tokio::task::spawn_blocking(notify).await??;
+    run_blocking(notify).await?;
     Ok(NextRun::OnTrigger)
 }

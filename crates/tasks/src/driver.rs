@@ -257,6 +257,16 @@ pub fn once<F: Future>(name: &'static str, work: F) -> impl Future<Output = F::O
     })
 }
 
+/// Runs blocking work on another thread. Its panic becomes the calling task's, and so is recorded.
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(output) => output,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and is about to drop the caller.
+        Err(_) => pending().await,
+    }
+}
+
 /// Hides the types of a task's state and function, so that the driver is compiled once.
 trait RepeatedWork: Send {
     fn run(&mut self) -> BoxFuture<'_, TaskResult>;

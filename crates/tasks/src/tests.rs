@@ -92,7 +92,7 @@ async fn a_panic_restarts_an_ordinary_task_and_is_remembered() {
     pass(1).await;
     assert_eq!(status("restarted").failures, 1);
     assert_eq!(status("restarted").last_result, Some(Ok(())));
-    assert!(spawn_once("restarted", async { panic!("second") }).await.is_err());
+    assert!(spawn_once("restarted", run_blocking::<()>(|| panic!("second"))).await.is_err());
     let panic = panics().into_iter().find(|panic| panic.name == "restarted").unwrap();
     assert_eq!(panic.count, 2);
     assert_eq!(panic.last_message, "second");

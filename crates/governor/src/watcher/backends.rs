@@ -10,7 +10,7 @@ use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
 use quorate_proxy::{BackendActivity, BackendInterruption, InstanceActivity};
 use quorate_reconfig_agent::instance::DiskUse;
-use quorate_tasks::{NextRun, TaskResult};
+use quorate_tasks::{NextRun, TaskResult, run_blocking};
 use quorate_throttle::{Level, Mode, Resource, Verdict};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -141,7 +141,7 @@ impl BackendWatch {
             trims.then(|| trim_log(&log));
             (meter.sample(postmaster, |pid| backends.contains_key(&pid)), meter)
         };
-        let Ok((cpu, meter)) = tokio::task::spawn_blocking(look).await else { return };
+        let (cpu, meter) = run_blocking(look).await;
         self.cpu = meter;
         let before = self.stepped.replace((Instant::now(), objective));
         let elapsed_ms = before.map(|(at, _)| (at.elapsed().as_millis() as u64).max(1));

@@ -12,6 +12,7 @@ use crate::victims::Excess;
 use quorate_clock::boot_now;
 use quorate_model::Term;
 use quorate_proxy::BackendActivity;
+use quorate_tasks::run_blocking;
 use quorate_throttle::{Resource, process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -53,7 +54,7 @@ impl SessionWatch {
             }
             (meter.measure(postmaster, &backends, &idle), temp, meter)
         };
-        let Ok((memory, temp, meter)) = tokio::task::spawn_blocking(look).await else { return false };
+        let (memory, temp, meter) = run_blocking(look).await;
         self.meter = meter;
         watched.report(|usage| {
             usage.session_memory = memory.iter().map(|(pid, of)| (*pid, of.resident)).collect();

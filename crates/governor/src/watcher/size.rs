@@ -5,6 +5,7 @@ use crate::files::FileSizes;
 use crate::records::Tenant;
 use quorate_clock::unix_ms;
 use quorate_model::{Lsn, Term};
+use quorate_tasks::run_blocking;
 use quorate_throttle::cycle::pressure::of_quota;
 use quorate_throttle::{Level, Resource, Verdict};
 use std::time::Duration;
@@ -94,7 +95,7 @@ impl SizeWatch {
             let began = std::time::Instant::now();
             (FileSizes::of(&paths.data, &paths.wal()), began.elapsed())
         };
-        let Ok((now, took)) = tokio::task::spawn_blocking(timed).await else { return };
+        let (now, took) = run_blocking(timed).await;
         // The least of recent times, because one that was preempted says nothing about the number of files.
         self.took = if self.measured.is_some() {
             took.min(self.took + self.took / 8 + Duration::from_micros(10))

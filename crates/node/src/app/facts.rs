@@ -8,7 +8,7 @@ use quorate_model::access::TLS_SETTING;
 use quorate_model::{Command, CommandError, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
-use quorate_tasks::{NextRun, Task, TaskResult, waiting};
+use quorate_tasks::{NextRun, Task, TaskResult, run_blocking, waiting};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -106,7 +106,7 @@ impl FactFollower {
     async fn run(&mut self) -> TaskResult {
         let postgres = self.postgres.clone();
         let mut facts = self.recorded.clone();
-        facts.extend(tokio::task::spawn_blocking(move || postgres.offers()).await?);
+        facts.extend(run_blocking(move || postgres.offers()).await);
         facts.extend(self.secrets.facts());
         if self.users.count() > 0 {
             add_users(&self.users, &mut facts);

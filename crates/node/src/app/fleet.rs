@@ -7,7 +7,7 @@ use crate::admin::AdminContext;
 use crate::admin::fleet::observe;
 use quorate_clock::unix_ms;
 use quorate_fleet::FleetReconciler;
-use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, run_blocking};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -50,11 +50,11 @@ async fn round(service: &AdminService, reconciler: &mut FleetReconciler, started
     let seen = observe(service, &map).await;
     let mut planner = std::mem::take(reconciler);
     // Planning a large fleet takes longer than a task may hold its thread.
-    let planning = tokio::task::spawn_blocking(move || {
+    let planning = run_blocking(move || {
         let commands = planner.round(&map, seen, elapsed_ms, unix_ms());
         (planner, commands)
     });
-    let (planner, commands) = planning.await?;
+    let (planner, commands) = planning.await;
     *reconciler = planner;
     if commands.is_empty() {
         return Ok(NextRun::Within(RING_INTERVAL));

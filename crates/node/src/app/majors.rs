@@ -4,7 +4,7 @@ use quorate_model::{Command, Database, NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::data_major;
-use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, progress};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, progress, run_blocking};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ async fn record(handle: &MapHandle, node: NodeId, agent: &Agent) -> TaskResult {
             continue;
         };
         let data = PathBuf::from(&report.data_directory);
-        let Ok(Some(major)) = tokio::task::spawn_blocking(move || data_major(&data)).await else {
+        let Some(major) = run_blocking(move || data_major(&data)).await else {
             continue;
         };
         let Some(facts) = map.facts_of_database_on(node, major) else { continue };

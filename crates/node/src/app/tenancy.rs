@@ -96,7 +96,7 @@ async fn purge_dropped(service: &AdminService, disks: &DiskMonitor) -> TaskResul
         purge::for_disk_space(&map.tenants, service.node, disk, limit, unix_ms(), has_unarchived_commits)
     });
     due.extend(for_room);
-    // Its data may be all that has the end of its log.
+    // Until its archive is finished, a database's replicas may be the only holders of its last WAL.
     due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
     // The leader marks archives on every pass, because DROP SERVER and REMOVE NODE also purge.
     let must_mark = leads || !due.is_empty();

@@ -120,8 +120,8 @@ impl Measurement {
             if known.is_closed_for_sleep(database, now_ms) {
                 return observation::Observation::Creating;
             }
-            let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
-            let gate = gate.filter(|gate| gate.report().is_open());
+            let pulse = pulses.get(&database.id);
+            let gate = gates.find(database.id).filter(|gate| gate.report().is_open());
             let evidence = Evidence {
                 pulse,
                 is_open: gate.is_some(),

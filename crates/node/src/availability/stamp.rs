@@ -1,5 +1,6 @@
 //! The file that tells a starting node up to when it had measured.
 
+use quorate_tasks::run_blocking;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ impl Stamp {
             file.write_all_at(format!("{unix_ms:020}\n").as_bytes(), 0)?;
             file.sync_data()
         };
-        tokio::task::spawn_blocking(write).await?
+        run_blocking(write).await
     }
 }
 

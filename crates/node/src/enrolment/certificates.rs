@@ -123,7 +123,8 @@ impl CertificateKeeper {
             unusable = self.reload().await.err();
         }
         let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
-            let (from, to) = (iso8601(not_before * 1000), iso8601(end * 1000));
+            let from = iso8601(not_before * 1000);
+            let to = iso8601(end * 1000);
             let state = if left_s == 0 { "is not valid now" } else { "expires soon" };
             format!("this node's certificate {state} ({from} to {to}) and cannot be renewed: {error:#}")
         });

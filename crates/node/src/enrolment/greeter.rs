@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_ring::Ring;
-use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once, waiting};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult, run_blocking, spawn_once, waiting};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -165,7 +165,7 @@ impl Greeter {
 async fn store(members: StoredMembers, data_dir: PathBuf) -> TaskResult {
     // The first run may precede the greeter's, and must not erase what is stored.
     if members != StoredMembers::default() {
-        tokio::task::spawn_blocking(move || members.store(&data_dir)).await??;
+        run_blocking(move || members.store(&data_dir)).await?;
     }
     Ok(NextRun::OnTrigger)
 }

@@ -4,7 +4,7 @@ use crate::admin::checks::{KEY_FACT, PASSWORD_FACT};
 use crate::config::{Config, hex};
 use parking_lot::Mutex;
 use quorate_model::Facts;
-use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
+use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult, run_blocking};
 use quorate_transport::authority::NodeKey;
 use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl NodeSecrets {
             let _step = self.pending.lock();
             config.admin_password().map(|password| self.set_password(password))
         };
-        let failure = tokio::task::spawn_blocking(read).await?.err().map(|error| format!("{error:#}"));
+        let failure = run_blocking(read).await.err().map(|error| format!("{error:#}"));
         if let Some(why) = failure.as_ref().filter(|_| failure != *logged) {
             tracing::warn!("the admin password stays as it was: {why}");
         }
