@@ -23,6 +23,7 @@ pub mod map;
 mod nodes;
 pub mod notice_tag;
 mod queries;
+mod refusals;
 pub mod regions;
 pub mod release;
 mod replication;
