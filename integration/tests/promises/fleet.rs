@@ -43,6 +43,48 @@ fn a_small_fleet_is_drained_joined_and_balanced_under_load() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_burst_of_creations_waits_in_the_work_queue() {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+        let admin = cluster.admin().await?;
+        let places = std::thread::available_parallelism()?.get().max(2);
+        let mut operations = Vec::new();
+        for index in 0..FEW_DATABASES {
+            operations
+                .push(admin.rows(&format!("CREATE DATABASE demo.d{index}")).await?[0].text("operation")?);
+        }
+        let created = async {
+            for operation in &operations {
+                admin.wait_operation(operation, STEP_LIMIT).await?;
+            }
+            anyhow::Ok(())
+        };
+        let mut created = std::pin::pin!(created);
+        let mut has_waited = false;
+        loop {
+            for node in cluster.nodes() {
+                let (_, page) = driver::http_get(node.http, "/metrics").await?;
+                let creations = |state: &str| {
+                    let series = format!("quorate_work_{state}{{kind=\"creation\"}} ");
+                    page.lines()
+                        .find_map(|line| line.strip_prefix(&series)?.parse::<usize>().ok())
+                        .context(series)
+                };
+                let running = creations("running")?;
+                ensure!(running <= places, "{running} creations run on one node");
+                has_waited |= creations("waiting")? > 0;
+            }
+            if let Ok(result) = tokio::time::timeout(POLL, &mut created).await {
+                result?;
+                break;
+            }
+        }
+        ensure!(has_waited || 3 * places >= FEW_DATABASES, "no creation has waited");
+        whole(cluster, &[]).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
     let first = binaries::previous_release().unwrap();
     let is_old = first.is_some();

@@ -30,7 +30,7 @@ pub const CLEAN_UP: &str = "TRUNCATE notes, audited, audit";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum WorkKind {
+pub enum BenchWorkKind {
     /// One row by its key.
     PointRead,
     /// The same in a text of 2 kB, as an ORM writes it.
@@ -57,46 +57,46 @@ pub enum WorkKind {
     Migration,
 }
 
-impl WorkKind {
+impl BenchWorkKind {
     /// The protocol, the number of clients, and the statements.
     pub fn script(self) -> (&'static str, usize, String) {
         const READ: &str = "SELECT abalance FROM pgbench_accounts WHERE aid = :id;\n";
         const NOTE: &str = "INSERT INTO notes (body) VALUES ('x');\n";
         let list = |count, item: fn(usize) -> String| Vec::from_iter((0..count).map(item)).join(", ");
         let (protocol, clients, statements) = match self {
-            WorkKind::PointRead => ("extended", 8, READ.to_owned()),
-            WorkKind::OrmText => {
+            BenchWorkKind::PointRead => ("extended", 8, READ.to_owned()),
+            BenchWorkKind::OrmText => {
                 let columns = list(60, |n| format!(r#""a"."abalance" AS "column_{n}""#));
                 let from = r#"FROM "pgbench_accounts" "a" WHERE "a"."aid" = :id LIMIT 21 /* trace=:id */"#;
                 ("simple", 8, format!("SELECT {columns} {from};"))
             }
-            WorkKind::ManyRows => {
+            BenchWorkKind::ManyRows => {
                 ("extended", 4, "SELECT * FROM pgbench_accounts WHERE aid BETWEEN :id AND :id + 2000;".into())
             }
-            WorkKind::RowSecurity => (
+            BenchWorkKind::RowSecurity => (
                 "extended",
                 8,
                 format!("BEGIN;\nSELECT set_config('app.tenant', :id::text, true);\n{READ}COMMIT;"),
             ),
-            WorkKind::DynamicSql => ("extended", 8, "SELECT balance(:id);".into()),
-            WorkKind::Pipeline => {
+            BenchWorkKind::DynamicSql => ("extended", 8, "SELECT balance(:id);".into()),
+            BenchWorkKind::Pipeline => {
                 ("extended", 4, format!("\\startpipeline\n{}\\endpipeline", READ.repeat(20)))
             }
-            WorkKind::OneWriter => ("extended", 1, NOTE.to_owned()),
-            WorkKind::Trigger => ("extended", 8, "INSERT INTO audited (n) VALUES (:id);".into()),
-            WorkKind::Transfer => {
+            BenchWorkKind::OneWriter => ("extended", 1, NOTE.to_owned()),
+            BenchWorkKind::Trigger => ("extended", 8, "INSERT INTO audited (n) VALUES (:id);".into()),
+            BenchWorkKind::Transfer => {
                 let update = "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :id;\n";
                 ("extended", 8, format!("BEGIN;\n{update}{READ}{NOTE}COMMIT;"))
             }
-            WorkKind::BatchInsert => {
+            BenchWorkKind::BatchInsert => {
                 let rows = list(1000, |n| format!("('{}')", format!("row {n} ").repeat(12)));
                 ("simple", 2, format!("INSERT INTO notes (body) VALUES {rows};"))
             }
-            WorkKind::TempTable => {
+            BenchWorkKind::TempTable => {
                 let create = "CREATE TEMP TABLE t (n int) ON COMMIT DROP;\n";
                 ("simple", 4, format!("BEGIN;\n{create}INSERT INTO t VALUES (1);\nCOMMIT;"))
             }
-            WorkKind::Migration => {
+            BenchWorkKind::Migration => {
                 let create = "CREATE TABLE m (id serial PRIMARY KEY, n int CHECK (n > 0));\nALTER TABLE m ADD note text;\n";
                 (
                     "simple",

@@ -2,7 +2,7 @@
 //! with HAProxy before PgBouncer.
 
 use crate::Contender;
-use crate::kinds::{self, EntryNode, PoolingMode, WorkKind, name_of};
+use crate::kinds::{self, BenchWorkKind, EntryNode, PoolingMode, name_of};
 use crate::work_report::{WorkReport, WorkRun, WorkSamples};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
@@ -29,7 +29,7 @@ pub struct WorkOptions {
     repeats: u16,
     /// Only these kinds of work.
     #[arg(long = "kind", value_delimiter = ',')]
-    kinds: Vec<WorkKind>,
+    kinds: Vec<BenchWorkKind>,
     /// Only this pool mode.
     #[arg(long)]
     mode: Option<PoolingMode>,
@@ -128,7 +128,7 @@ pub async fn measure(
 /// The order of the sides rotates, so that none always follows the same one.
 async fn take_turns(
     ways: &[WayIn],
-    kind: WorkKind,
+    kind: BenchWorkKind,
     options: &WorkOptions,
 ) -> anyhow::Result<Vec<(String, Vec<WorkRun>)>> {
     let (protocol, clients, statements) = kind.script();

@@ -1,7 +1,7 @@
 //! Throughput and processor time as ratios to the peer's.
 
 use crate::chart::{Axis, BarChart};
-use crate::kinds::{EntryNode, PoolingMode, WorkKind, name_of};
+use crate::kinds::{BenchWorkKind, EntryNode, PoolingMode, name_of};
 use crate::table::{distinct, table};
 use comfy_table::Table;
 use serde::Serialize;
@@ -22,7 +22,7 @@ const CPU: Measure = |run| run.cpu_us;
 
 #[derive(Debug, Serialize)]
 pub struct WorkSamples {
-    pub kind: WorkKind,
+    pub kind: BenchWorkKind,
     pub mode: PoolingMode,
     pub entry: EntryNode,
     /// The peer, Quorate, and perhaps an earlier one, each with its runs.
