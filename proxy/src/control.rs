@@ -156,7 +156,8 @@ impl SessionControl {
 
     /// The sessions of all nodes that could do without their backends, and the state of one that could not.
     pub async fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
-        let (mut answers, mut all) = (self.ask_all(CountMovable { database }), (0, None));
+        let mut answers = self.ask_all(CountMovable { database });
+        let mut all = (0, None);
         while let Some((_, answer)) = answers.next().await {
             if let Some((count, pinned)) = answer {
                 all = (all.0 + count, all.1.or(pinned));

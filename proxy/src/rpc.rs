@@ -65,7 +65,7 @@ quorate_transport::requests! {
             as WritesNothing -> bool => { true = Done, false = No },
         /// A session that listens has left the primary for a switchover.
         ListenerLeft { database: DatabaseId, listener: u64 } as ListenerLeft -> () => { () = Done },
-        /// It listens again. `Done` says that it has missed nothing here.
+        /// The session listens again. `Done` says that it has missed nothing here.
         ListenerIsBack { database: DatabaseId, listener: u64 }
             as ListenerIsBack -> bool => { true = Done, false = No },
         /// Asks which of the sessions that entered here could do without their backends.

@@ -19,7 +19,7 @@ quorate_transport::requests! {
         Examine { round: u64 } as ExamineNode -> Examination => Examination,
         /// Whose datagrams of that round have arrived.
         Arrivals { round: u64 } as InspectArrivals -> BTreeSet<NodeId> => Arrivals,
-        /// Of a replica's PostgreSQL, or of the daemon.
+        /// The log of a replica's PostgreSQL, or of the daemon.
         Log { replica: Option<ReplicaId>, lines: usize } as InspectLog -> Vec<String> => Log,
         Files as InspectFiles -> Vec<(String, String)> => Files,
         Pauses as InspectPauses -> NodePauses => Pauses,

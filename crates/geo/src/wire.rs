@@ -23,7 +23,7 @@ pub const MAX_RESPONSE_BYTES: usize = quorate_archive::codec::CONTENT_LIMIT_BYTE
 const MAX_TEXT_CHARS: usize = 400;
 
 quorate_transport::requests! {
-    /// It has no `Debug`, because of the secret.
+    /// Requests have no `Debug`, because `Pair` holds a secret.
     #[derive(Serialize, Deserialize)]
     pub enum RegionRequest -> RegionResponse, handled as IncomingRegion {
         /// The only call that a stranger may make.
