@@ -14,7 +14,9 @@ const COORDINATOR: &str = "coordinator.decide";
 #[test]
 fn planted_faults_are_reported_and_fail_the_stop_of_their_cluster() -> anyhow::Result<()> {
     harness::block_on(async {
-        let options = ClusterOptions { nodes: 3, failpoints: true, ..ClusterOptions::default() };
+        // A debug build stalls for seconds to print its first backtrace, and its primary would fail over.
+        let environment = vec![("RUST_BACKTRACE", "0".to_owned())];
+        let options = ClusterOptions { nodes: 3, failpoints: true, environment, ..ClusterOptions::default() };
         let mut cluster = Cluster::start_in(scratch::for_tests(), options).await?;
         plant_faults(&mut cluster).await.inspect_err(|_| cluster.show_logs())?;
         let error = cluster.stop_demo().await.unwrap_err().to_string();
