@@ -130,16 +130,19 @@ mod tests {
 
     #[test]
     fn random_streams_at_random_cuts() {
+        let mut noise = vec![0_u8; 400_000];
+        StdRng::seed_from_u64(0).fill(&mut noise[..]);
         for seed in 0..300u64 {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut stream = Vec::new();
             let mut expected = Vec::new();
             for _ in 0..rng.random_range(1..50) {
-                let length =
+                let length: usize =
                     if rng.random_bool(0.1) { rng.random_range(0..200_000) } else { rng.random_range(0..60) };
-                let body: Vec<u8> = (0..length).map(|_| rng.random()).collect();
+                let start: usize = rng.random_range(0..200_000);
+                let body = &noise[start..start + length];
                 let kind = *b"dWkCZSE".get(rng.random_range(0..7)).unwrap();
-                stream.extend(message(kind, &body));
+                stream.extend(message(kind, body));
                 expected.push((kind, body[..body.len().min(PEEK_BYTES)].to_vec()));
             }
             let mut pieces = Vec::new();
