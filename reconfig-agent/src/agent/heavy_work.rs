@@ -21,6 +21,10 @@ const WORK_WAIT: &str = "quorate_work_wait_seconds";
 
 /// While work waits or runs, its wait or its progress is sampled this often.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Work that still advances after this long is a success, whatever became of earlier attempts.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
+/// Work that has not advanced for this long is a failure, although it goes on.
+const STALLED_AFTER: Duration = Duration::from_secs(600);
 
 pub(super) fn work_limits(map: &PartitionMap, processors: usize) -> WorkLimits {
     let rebuilds = map.integer_setting(SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
@@ -132,6 +136,9 @@ impl Agent {
     }
 
     /// Runs the work that gives a replica its data, and records whenever that advances.
+    ///
+    /// A stall is reported as a failure. Its cause is often another node or a store, and a reconciler that counted as
+    /// stuck would turn all clients away from this node.
     pub(super) async fn recording_progress<T>(
         &self,
         replica: &LocalReplica,
@@ -147,6 +154,10 @@ impl Agent {
                 operation.and_then(|id| map.operations.get(&id)).map(|operation| operation.step.clone());
             (step, replica.state().replay.replayed())
         };
+        // A seed may wait for the other region for any time, which the region's status reports.
+        let is_seed = self.map().databases.get(&replica.database).is_some_and(|record| record.is_following());
+        let began = Instant::now();
+        let mut advanced_at = began;
         let mut last = sample();
         loop {
             if let Ok(done) = timeout(SAMPLE_INTERVAL, &mut work).await {
@@ -155,9 +166,16 @@ impl Agent {
             let now = sample();
             let has_copied = copied.as_mut().is_some_and(|copied| copied.borrow_and_update().has_changed());
             if has_copied || now != last {
-                replica.state().progress_at = Some(Instant::now());
-                quorate_tasks::progress();
+                advanced_at = Instant::now();
+                replica.state().progress_at = Some(advanced_at);
+                if began.elapsed() >= ESTABLISHED_AFTER {
+                    quorate_tasks::report_success();
+                }
+            } else if !is_seed && advanced_at.elapsed() >= STALLED_AFTER {
+                let minutes = advanced_at.elapsed().as_secs() / 60;
+                quorate_tasks::report_failure(format!("the copy has not advanced for {minutes} minutes"));
             }
+            quorate_tasks::progress();
             last = now;
         }
     }

@@ -143,6 +143,7 @@ impl Agent {
         Task::new("agent.supervise_replicas")
             .woken_by("map")
             .woken_by("replica gone")
+            .stuck_after(reconciler::STUCK_AFTER)
             .until(&agent.0.stop)
             .critical(agent.clone().supervise_replicas())
             .spawn();

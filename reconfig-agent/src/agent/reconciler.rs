@@ -25,7 +25,7 @@ const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Dura
 /// The pause before a directory that could not be claimed or opened is tried again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// Deleting a large replica takes minutes, and reports no progress.
-const STUCK_AFTER: Duration = Duration::from_secs(600);
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(600);
 /// A standby that is hung for this long is restarted.
 const HUNG_LIMIT: Duration = Duration::from_secs(10);
 const STOP_DEADLINE: Duration = Duration::from_secs(10);

@@ -137,6 +137,7 @@ impl Primary {
             task(name)
                 .on_change("followers", followers.subscribe())
                 .every(COMPARE_INTERVAL)
+                .backoff(Backoff::new(LOOK_INTERVAL, COMPARE_AGAIN))
                 .repeat(self.clone(), |primary| Box::pin(primary.compare_lengths()))
         });
         tasks.ensure("scrub.read_pages", |name| {
@@ -175,7 +176,10 @@ impl Primary {
         let Some(database) = self.stable_record() else { return Ok(NextRun::OnTrigger) };
         let followers = self.followers(&database);
         let mut pass = ScrubPass::new(&self.agent, &self.instance, &database, &followers);
-        pass.compare_lengths().await?;
+        match pass.compare_lengths().await {
+            Err(_) if !self.instance.accepts_sql() => return Ok(NextRun::Within(COMPARE_AGAIN)),
+            compared => compared?,
+        }
         let is_whole = pass.replicas().len() > followers.len();
         Ok(if is_whole { NextRun::OnTrigger } else { NextRun::Within(COMPARE_AGAIN) })
     }

@@ -58,7 +58,11 @@ impl Inner {
             return;
         };
         loop {
-            source.until_unused().await;
+            if timeout(ESTABLISHED_AFTER, source.until_unused()).await.is_err() {
+                // The task is not needed now, so its last failure must not stay on show.
+                report_success();
+                source.until_unused().await;
+            }
             if timeout(GRACE, source.until_taken()).await.is_ok() {
                 report_success();
                 continue;
