@@ -92,13 +92,15 @@ async fn tables_of_an_extension_are_not_lost(cluster: &Cluster) -> anyhow::Resul
         &["would not be copied: public.late, public.numbers", "nothing was changed"],
     )?;
 
+    psql(&url, "ALTER SYSTEM SET log_statement = 'all';\nSELECT pg_reload_conf();").await?;
     // Only the copy shows that the extension's script does not create the table of the same transaction.
     psql(&url, "ALTER EXTENSION tcn DROP TABLE late; ALTER EXTENSION tcn DROP SEQUENCE numbers;").await?;
     let refused = quorate(cluster, &import).await?;
     says(&refused, &["public.early: missing"])?;
     ensure!(!refused.success, "{refused:?}");
     let accepted = quorate(cluster, &format!("{import} --skip-extension-data tcn")).await?;
-    says(&accepted, &["are not compared: public.early", "All 2 rows are as at the source"])
+    says(&accepted, &["are not compared: public.early", "All 2 rows are as at the source"])?;
+    rights::sequences_are_dumped_with_a_guard(&source).await
 }
 
 /// The source gets the column option of later minor releases, which only their pg_dump leaves out.

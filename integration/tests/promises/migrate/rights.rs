@@ -1,10 +1,10 @@
 //! An import lends a table's owner neither the source's login nor the subscription.
 
-use super::{plain, psql, quorate, says, socket_url};
+use super::{LIMIT, plain, psql, quorate, says, socket_url};
 use anyhow::ensure;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{Cluster, ClusterOptions, copies, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, copies, driver, with_cluster};
 
 /// The owner runs this. The planner would call the function for any query of the view or of the table.
 const PLANTS: &str = "CREATE FUNCTION lowest() RETURNS int IMMUTABLE LANGUAGE plpgsql \
@@ -25,6 +25,24 @@ pub fn only_the_owner_ran_its_function(source: &PlainCluster) -> anyhow::Result<
     ensure!(log.contains("run by demo"), "the planted function does not record");
     ensure!(!log.contains("run by postgres"), "the owner's function has run as the source's superuser");
     Ok(())
+}
+
+/// The source must have logged the statements of an import that has copied a sequence.
+pub async fn sequences_are_dumped_with_a_guard(source: &PlainCluster) -> anyhow::Result<()> {
+    const GUARD: &str = include_str!("../../../../crates/cli/src/cli/migrate/connection/sequence.sql");
+    let log = std::fs::read_to_string(source.sockets().join("p.log"))?;
+    ensure!(log.contains("TO stdout;"), "the log lacks pg_dump's statements");
+    ensure!(
+        !log.contains("last_value, is_called FROM public."),
+        "pg_dump has queried a sequence by its name"
+    );
+
+    plant(source).await?;
+    let table = String::from_iter("public.planted".bytes().map(|byte| format!("{byte:02x}")));
+    let url = socket_url(source, "postgres", "app");
+    let refused = driver::psql(&url, &GUARD.replace("{name}", &table), LIMIT).await?;
+    says(&refused, &["public.planted was replaced during the dump"])?;
+    only_the_owner_ran_its_function(source)
 }
 
 pub async fn the_subscriber_is_confined(cluster: &Cluster) -> anyhow::Result<()> {

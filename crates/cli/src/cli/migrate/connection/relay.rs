@@ -43,7 +43,9 @@ impl ProgramRelay {
         }
         command.args(["--no-password", "--dbname", &place.url()]);
         command.env("PGPASSWORD", &password).env("PGSSLMODE", "disable").env("PGGSSENCMODE", "disable");
-        let is_dump = std::path::Path::new(command.as_std().get_program()).ends_with("pg_dump");
+        let program = std::path::Path::new(command.as_std().get_program());
+        // pg_dumpall starts a pg_dump for each database, which connects here too.
+        let is_dump = program.ends_with("pg_dump") || program.ends_with("pg_dumpall");
         Ok(ProgramRelay { listener, password, settings, is_dump })
     }
 
