@@ -99,6 +99,12 @@ pub async fn only_the_offered_are_created(app: &Endpoint) -> anyhow::Result<()> 
     let trap = "CREATE FUNCTION trap(float8, int) RETURNS bool LANGUAGE sql AS 'SELECT true'; \
             CREATE OPERATOR < (FUNCTION = trap, LEFTARG = float8, RIGHTARG = int); CREATE DOMAIN aside AS int";
     session.run(trap).await?;
+    refused(&session, "CREATE EXTENSION earthdistance", "42704").await?;
+    // The operator could not be dropped if the script had used it.
+    session.run("BEGIN; CREATE EXTENSION earthdistance CASCADE; DROP OPERATOR < (float8, int)").await?;
+    expect(&session, "SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'cube'", "public")
+        .await?;
+    session.run("ROLLBACK").await?;
     let smuggle = "CREATE EXTENSION cube; ALTER FUNCTION trap OWNER TO pg_database_owner; \
             ALTER EXTENSION cube ADD FUNCTION trap; CREATE EXTENSION earthdistance";
     ensure!(refused(&session, smuggle, "42501").await?.contains("has been changed"));
