@@ -103,11 +103,13 @@ pub fn snapshot() -> Vec<TaskStatus> {
     tasks
 }
 
-/// The name of a critical task that is stuck. It costs far less than a [`snapshot`].
+/// The name of a stuck critical task that the whole node depends on, which is one without a subject. It costs far
+/// less than a [`snapshot`].
 pub fn stuck_critical_task() -> Option<&'static str> {
     let now = Instant::now();
     let tasks = TASKS.lock();
-    let mut critical = tasks.values().filter(|entry| entry.description.is_critical);
+    let mut critical =
+        tasks.values().filter(|entry| entry.description.is_critical && entry.description.subject.is_none());
     critical
         .find(|entry| entry.state.lock().health(entry.description.stuck_after, now) == TaskHealth::Stuck)
         .map(|entry| entry.description.name)
