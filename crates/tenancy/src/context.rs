@@ -30,6 +30,8 @@ pub struct Tenancy {
     pub parts: TenancyParts,
     /// Of the primaries here. Whoever changes a database holds its lock.
     pub syncs: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<SyncState>>>>,
+    /// When each primary here last published a change of a login, if that was recent.
+    pub revoked_at: Mutex<BTreeMap<DatabaseId, Instant>>,
     /// Wakes the reconciler when a sync has found a role locked, so that it is repeated.
     pub found_locked_role: Arc<Notify>,
 }
@@ -90,7 +92,12 @@ fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&'m D
 
 impl Tenancy {
     pub fn new(parts: TenancyParts) -> Tenancy {
-        Tenancy { parts, syncs: Mutex::default(), found_locked_role: Arc::default() }
+        Tenancy {
+            parts,
+            syncs: Mutex::default(),
+            revoked_at: Mutex::default(),
+            found_locked_role: Arc::default(),
+        }
     }
 
     pub fn map(&self) -> Arc<PartitionMap> {

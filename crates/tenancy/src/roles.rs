@@ -102,6 +102,7 @@ pub async fn follow(
     let mut unpublished = Vec::<RoleChange>::new();
     if !changes.is_empty() {
         let before = tenancy.map();
+        login::note_revocations(tenancy, database.id, &changes);
         let command = TenantCommand::ChangeRoles { server, changes: changes.clone() };
         match tenancy.parts.map.propose(Command::Tenant(command)).await {
             Ok(quorate_model::CommandResult::Version(version)) => {

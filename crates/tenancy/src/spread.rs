@@ -13,9 +13,9 @@ use tokio::time::Instant;
 const ALL_OTHERS: &str = "the server's other databases";
 
 pub async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Outcome {
-    let is_possible = mentioned.iter().any(|name| name == POSSIBLE_REVOCATION);
-    let revokes = revokes_login(&mentioned) || is_possible && may_have_changed_logins(tenancy, &by).await;
-    if !revokes && mentioned == [POSSIBLE_REVOCATION] {
+    let is_question = mentioned == [POSSIBLE_REVOCATION];
+    let revokes = revokes_login(&mentioned) || has_changed_logins(tenancy, &by).await.unwrap_or(is_question);
+    if is_question && !revokes {
         return Outcome::default();
     }
     let sets_password = mentioned.iter().any(|word| word == "password");
@@ -62,13 +62,13 @@ pub async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -
     outcome
 }
 
-async fn may_have_changed_logins(tenancy: &Tenancy, by: &Target) -> bool {
+async fn has_changed_logins(tenancy: &Tenancy, by: &Target) -> Result<bool, SqlError> {
     // A node of release 0.9 cannot be asked, and would not check logins against the map either.
     if !tenancy.map().supports(Feature::AccessControl) {
-        return false;
+        return Ok(false);
     }
-    let answer = tenancy.ask(by.database, &TenancyRequest::ChangedLogins, Instant::now() + PATIENCE).await;
-    !answer.is_ok_and(|outcome| outcome.warnings.is_empty())
+    let answer = tenancy.ask(by.database, &TenancyRequest::ChangedLogins, Instant::now() + PATIENCE).await?;
+    Ok(!answer.warnings.is_empty())
 }
 
 /// A database that has not synced refuses a revoked login all the same, if its primary's node has the current map.

@@ -10,8 +10,7 @@ use std::collections::BTreeSet;
 /// Names that a session remembers until its transaction ends.
 const MAX_MENTIONED: usize = 4_096;
 
-/// Among the mentioned names, this one asks the primary whether a login has changed unseen. No role can have it.
-/// If it stands alone and no login has changed, there is nothing to spread.
+/// As the only mentioned name, this means that there is nothing to spread unless a login has changed. No role can have it.
 pub const POSSIBLE_REVOCATION: &str = "";
 
 /// What the session must do before a reply goes on.
@@ -134,12 +133,7 @@ impl ServerReplies {
         if !std::mem::take(&mut self.is_unspread) {
             return may_revoke.then(|| vec![POSSIBLE_REVOCATION.to_owned()]);
         }
-        let mut mentioned = Vec::from_iter(std::mem::take(&mut self.mentioned));
-        if may_revoke {
-            // The other changes must be spread even if no login has changed, so the question must not stand alone.
-            mentioned.extend([POSSIBLE_REVOCATION, "commit"].map(str::to_owned));
-        }
-        Some(mentioned)
+        Some(Vec::from_iter(std::mem::take(&mut self.mentioned)))
     }
 
     fn assume_revocation(&mut self) {

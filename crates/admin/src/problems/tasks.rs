@@ -34,7 +34,9 @@ fn of_group(rows: &[&TaskRow]) -> Option<ProblemKind> {
         TaskVerdict::Failing => {
             ProblemKind::TaskFailing { task, error: first.last_error.clone().unwrap_or_default() }
         }
-        TaskVerdict::Stuck if first.is_critical => ProblemKind::CriticalTaskStuck { task, seconds },
+        TaskVerdict::Stuck if first.is_critical && first.subject.is_none() => {
+            ProblemKind::CriticalTaskStuck { task, seconds }
+        }
         TaskVerdict::Stuck => ProblemKind::TaskStuck { task, seconds },
     })
 }

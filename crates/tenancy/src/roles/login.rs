@@ -7,11 +7,13 @@ use super::changes::{KnownRole, is_just_restored};
 use super::held::foreign_role;
 use crate::context::Tenancy;
 use crate::errors::from_json;
-use quorate_model::roles::{PASSWORD, RoleFields, ServerRoles};
+use crate::requests::PATIENCE;
+use quorate_model::roles::{PASSWORD, RoleChange, RoleFields, ServerRoles};
 use quorate_model::tenants::IS_NEW;
 use quorate_model::{DatabaseId, GateReport};
 use quorate_proxy::RoleRecord;
 use serde::Deserialize;
+use tokio::time::Instant;
 
 const MAP_IS_BEHIND: &str = "the primary's node has not caught up with the cluster map";
 const OWN_PASSWORD: &str = "SELECT rolpassword FROM pg_authid WHERE rolname = $1";
@@ -80,7 +82,21 @@ pub async fn check_login(
     }))
 }
 
-/// Whether a primary on this node has a change of a login that no sync has published. It takes one query.
+/// Remembers that a sync publishes a change of a login, because the session that made it may not have asked yet.
+pub fn note_revocations(tenancy: &Tenancy, id: DatabaseId, changes: &[RoleChange]) {
+    let has_login_field =
+        |fields: &RoleFields| ["login", PASSWORD, "until"].iter().any(|field| fields.0.contains_key(*field));
+    let revokes = |change: &RoleChange| {
+        change.id.is_some() && (change.is_renamed || change.fields.as_ref().is_none_or(has_login_field))
+    };
+    let mut recent = tenancy.revoked_at.lock();
+    recent.retain(|_, at| at.elapsed() < PATIENCE);
+    if changes.iter().any(revokes) {
+        recent.insert(id, Instant::now());
+    }
+}
+
+/// Whether a primary on this node has a change of a login that is unpublished, or was only just published.
 pub async fn has_changed_logins(tenancy: &Tenancy, id: DatabaseId) -> Result<bool, String> {
     let map = tenancy.map();
     let database = map.databases.get(&id).ok_or(MAP_IS_BEHIND)?;
@@ -88,7 +104,8 @@ pub async fn has_changed_logins(tenancy: &Tenancy, id: DatabaseId) -> Result<boo
     let gate = tenancy.parts.gates.find(id).ok_or("the primary has moved")?;
     let admin = quorate_proxy::sql::quote::literal(&server.admin);
     let sql = include_str!("changed_logins.sql").replace("{admin}", &admin);
-    Ok(gate.read_text(&sql, &server.verifier).await?.is_some())
+    let is_unpublished = gate.read_text(&sql, &server.verifier).await?.is_some();
+    Ok(is_unpublished || tenancy.revoked_at.lock().get(&id).is_some_and(|at| at.elapsed() < PATIENCE))
 }
 
 fn admits(at_server: &RoleFields, record: &RoleRecord) -> bool {
