@@ -153,6 +153,11 @@ impl Backups {
         [("archive", self.0.urgent.clone()), ("backup", self.0.patient.clone())]
     }
 
+    /// Requests a wake through this node's queue of wakes. Returns when the database is awake or the wake has stalled.
+    pub fn wake(&self, database: DatabaseId) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.until_awake(database))
+    }
+
     /// Waits until every commit that has been acknowledged can be restored, by its time too.
     pub fn flush(&self, database: DatabaseId) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(self.0.flush(database))
