@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod availability;
-mod fake;
+pub mod fake;
 mod fleet;
 mod jobs;
 pub mod lifecycle;

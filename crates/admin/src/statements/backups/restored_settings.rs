@@ -8,7 +8,14 @@ use quorate_model::backups::is_same_store;
 use quorate_model::parameters::ParameterChanges;
 use quorate_model::settings::{ARCHIVE, ARCHIVE_RECOVERY_KEY, FAILOVER, SettingGroup};
 use quorate_model::{Command, SqlError};
+use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+const MAX_RETRIES: u32 = 4;
+/// These errors come from a node, a store or a majority that does not answer.
+const TRANSIENT_CODES: [&str; 3] = [SqlError::IO, SqlError::UNAVAILABLE, SqlError::UNKNOWN_OUTCOME];
 
 /// The way to the store that has just worked replaces the lost cluster's.
 pub fn with_address(own: &OwnSettings, address: &str) -> OwnSettings {
@@ -64,7 +71,7 @@ pub async fn apply(
         let alter = AlterSettings { owner: name.clone(), changes, parameters, is_all: false };
         let altered = match lacks_key && what == ARCHIVE.name {
             true => Err(SqlError::wrong_state("it would not be encrypted")),
-            false => alter.run(&session.muted()).await,
+            false => run_with_retries(&session.muted(), &alter).await,
         };
         if let Err(error) = altered {
             lacks_key |= what == ARCHIVE_RECOVERY_KEY.name;
@@ -75,5 +82,48 @@ pub async fn apply(
     // The settings of a cluster or a server also reach the databases that it had before the restore.
     if !matches!(name, OwnerName::Database(_)) {
         unlogged::warn_of_settings(session, owner, &map, &session.context.map()).await;
+    }
+}
+
+/// A job may continue just after the loss of a node, and may have no client to read the warning about a lost setting.
+async fn run_with_retries(session: &StatementContext, alter: &AlterSettings) -> Result<(), SqlError> {
+    let mut failures = 0;
+    loop {
+        let Err(error) = alter.run(session).await else { return Ok(()) };
+        failures += 1;
+        let is_transient = TRANSIENT_CODES.contains(&&*error.code);
+        if session.job.is_none() || !is_transient || failures > MAX_RETRIES {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRIES.delay_after(failures)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fake::FakeCluster;
+    use quorate_model::jobs::{JobAttempt, JobCommand};
+    use quorate_model::settings::COPIES;
+    use quorate_model::{CommandResult, SettingOwner};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_restores_a_setting_after_a_short_loss_of_the_majority() {
+        let cluster = FakeCluster::new();
+        let begun = cluster.apply(Command::Job(JobCommand::Begin { spec: Box::default(), now_ms: 0 }));
+        let Ok(CommandResult::Job(job)) = begun else { panic!("{begun:?}") };
+        let attempt = Some(JobAttempt { job, attempt: 0 });
+        let notices = tokio::sync::mpsc::channel(1).0;
+        let session = StatementContext::of_job(cluster.clone(), attempt, notices);
+        let settings = [(COPIES.name.to_owned(), "1".to_owned())].into();
+        let own = OwnSettings { settings, ..OwnSettings::default() };
+        let owner = OwnerName::Cluster;
+        *cluster.leaderless.lock() = true;
+        let recovery = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            *cluster.leaderless.lock() = false;
+        };
+        tokio::join!(apply(&session, &owner, &own, None), recovery);
+        assert_eq!(cluster.state().own_setting(SettingOwner::Cluster, &COPIES).as_deref(), Some("1"));
     }
 }
