@@ -66,7 +66,8 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
             (connect(tenancy, id, Some(name), Some(user)).await?.1, statement)
         }
         None => {
-            let (name, role) = (identifier(name), identifier(&statement));
+            let name = identifier(name);
+            let role = identifier(&statement);
             (connect(tenancy, id, None, None).await?.1, format!("ALTER DATABASE {name} OWNER TO {role}"))
         }
     };

@@ -342,7 +342,8 @@ async fn take_over_copy(
     }
     drop(inside);
     let former = identifier(&former);
-    let (name, owner) = (identifier(&wanted.database_name), identifier(&wanted.login));
+    let name = identifier(&wanted.database_name);
+    let owner = identifier(&wanted.login);
     session.set_secret("quorate.verifier", &wanted.verifier).await?;
     let sql = format!(
         "ALTER DATABASE {former} RENAME TO {name};

@@ -292,7 +292,7 @@ statements! {
 }
 
 statements! {
-    /// Those of the database `pgbouncer`. Some have the words of others above, and another meaning.
+    /// The statements of the database `pgbouncer`. Some have the keywords of a statement above, but another meaning.
     pub static PGBOUNCER_STATEMENTS, static PGBOUNCER_RULES:
     pgbouncer::POOLS => NO_DATABASE,
     pgbouncer::STATS => NO_DATABASE,

@@ -55,7 +55,8 @@ impl HeldRoles {
         }
         let (mut steps, nothing) = (Vec::new(), HeldRole::default());
         for role in wanted {
-            let (held, name) = (held_of(role), identifier(&role.name));
+            let held = held_of(role);
+            let name = identifier(&role.name);
             let mut add = |kind, group: Option<&str>, sql: String, instead: Option<String>| {
                 steps.push(RoleStep {
                     kind,
@@ -125,7 +126,8 @@ impl HeldRoles {
                 if self.is_alike(has, value) {
                     continue;
                 }
-                let (of, group) = (Some(group), identifier(group));
+                let of = Some(group);
+                let group = identifier(group);
                 for (_, grantor) in held.grants.iter().filter(|(role, _)| role == *group_now) {
                     let by = if self.has_grantors {
                         format!(" GRANTED BY {}", identifier(grantor))
@@ -163,7 +165,8 @@ impl HeldRoles {
 
     /// `None` for a field that this instance cannot have.
     fn alteration(&self, role: &str, field: &str, value: &str) -> Option<String> {
-        let (name, role) = (identifier(role), literal(role));
+        let name = identifier(role);
+        let role = literal(role);
         let text = if value.is_empty() { "NULL".to_owned() } else { literal(value) };
         let no = if value == "true" { "" } else { "NO" };
         Some(match field {

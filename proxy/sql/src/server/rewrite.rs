@@ -63,7 +63,7 @@ pub struct ServerRewrite {
     pub has_block: bool,
     /// It changes the session's own database, which the server's others list.
     pub changes_database: bool,
-    /// It creates a function that may revoke a login.
+    /// The text creates a function that may revoke a login.
     pub defines_revocation: bool,
     pub notices: Vec<RewriteNotice>,
 }
