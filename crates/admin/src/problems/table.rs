@@ -124,6 +124,9 @@ problems! {
     TaskPanicked { task: String, error: String } = "task_panicked", Degraded, "impaired",
         "The task {task} has panicked: {error}.",
         "Run `quorate report` for a bug report. The daemon goes on, and this problem clears after 15 minutes.";
+    TasksUnknown = "tasks_unknown", Degraded, "impaired",
+        "The node answers other calls, but does not report its tasks.",
+        "Run `SHOW TASKS`, which waits longer. If the node has no answer there either, restart its daemon.";
     DaemonRestarted { seconds: u64, reason: String } = "daemon_restarted", Degraded, "restarted",
         "The daemon ended itself {seconds} s ago, because {reason}.",
         "Keep the node's journal for a bug report. This problem clears after 15 minutes.";

@@ -2,7 +2,22 @@
 
 use super::table::ProblemKind;
 use crate::tasks::{NodeTasks, RECENT_MS, TaskRow, TaskVerdict};
+use quorate_model::{Feature, Release};
 use std::collections::BTreeMap;
+
+/// Whether a node of this version and with these problems must be able to report its tasks.
+pub fn owes_report(version: &str, known: &[&ProblemKind]) -> bool {
+    let is_absent = known.iter().any(|kind| {
+        matches!(
+            kind,
+            ProblemKind::NodeDown { .. }
+                | ProblemKind::NodeSuspect { .. }
+                | ProblemKind::NodeUnreachable
+                | ProblemKind::NodeShutOut
+        )
+    });
+    !is_absent && Release::of(version) >= Feature::Jobs.release()
+}
 
 /// Tasks of one name and state make one problem, because one cause often hits every replica.
 pub fn of_tasks(report: &NodeTasks) -> Vec<ProblemKind> {
@@ -45,6 +60,14 @@ fn of_group(rows: &[&TaskRow]) -> Option<ProblemKind> {
 mod tests {
     use super::*;
     use crate::tasks::FaultExit;
+
+    #[test]
+    fn only_a_node_that_answers_and_has_tasks_owes_a_report() {
+        assert!(owes_report("0.10.0", &[]));
+        assert!(owes_report("0.10.0", &[&ProblemKind::HeartbeatsLost]));
+        assert!(!owes_report("0.10.0", &[&ProblemKind::NodeUnreachable]));
+        assert!(!owes_report("0.9.0", &[]));
+    }
 
     #[test]
     fn lasting_failures_are_one_problem_and_retries_and_old_exits_are_none() {

@@ -1,7 +1,7 @@
 //! `SHOW STATUS`: the cluster in one row, and a row for each problem.
 
 use super::StatementSpec;
-use super::show_tasks::task_problems;
+use super::show_tasks::{ask_nodes, task_problems};
 use crate::context::AdminContext;
 use crate::fleet::{inspect_nodes, survey};
 use crate::inspection::{InspectPauses, InspectStuckSyncs};
@@ -130,12 +130,14 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
-    let (mut rows, of_regions, of_audit, of_tasks) = tokio::join!(
+    let (mut rows, of_regions, of_audit, task_reports) = tokio::join!(
         with_survey(context, &map, has_majority, surveyed_rows),
         geo_rows(context, &map),
         audit_problems(context, &map),
-        task_problems(context, &map)
+        ask_nodes(context, true)
     );
+    let known = Vec::from_iter(rows.iter().map(|row| row.problem.clone()));
+    let of_tasks = task_problems(context, &map, task_reports, &known).await;
     rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
     rows.extend(crate::jobs::problems(&map).map(StatusRow::from));
     rows.extend(of_regions);

@@ -2,10 +2,10 @@
 
 use super::StatementSpec;
 use crate::context::AdminContext;
-use crate::fleet::inspect_nodes;
+use crate::fleet::{inspect_node, inspect_nodes};
 use crate::inspection::InspectTasks;
-use crate::problems::tasks::of_tasks;
-use crate::problems::{Problem, ProblemSubject};
+use crate::problems::tasks::{of_tasks, owes_report};
+use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, boolean, int, text};
 use crate::statement::StatementContext;
@@ -44,18 +44,57 @@ const COLUMNS: &[Column] = &[
     text("last_panic", "The message of the last panic, or NULL."),
 ];
 
-async fn ask_nodes(context: &dyn AdminContext, only_problems: bool) -> BTreeMap<NodeId, NodeTasks> {
+pub(super) async fn ask_nodes(
+    context: &dyn AdminContext,
+    only_problems: bool,
+) -> BTreeMap<NodeId, NodeTasks> {
     inspect_nodes(context, InspectTasks { only_problems }).await
 }
 
-/// A node that does not answer has a problem of its own.
-pub(super) async fn task_problems(context: &dyn AdminContext, map: &PartitionMap) -> Vec<Problem> {
+/// A node whose report is missing is asked once more, unless its release or a `known` problem explains that.
+pub(super) async fn task_problems(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+    mut reports: BTreeMap<NodeId, NodeTasks>,
+    known: &[Problem],
+) -> Vec<Problem> {
+    let missing = missing_reports(map, &reports, known);
+    let mut calls = Vec::new();
+    for node in &missing {
+        calls.push(inspect_node(context, *node, InspectTasks { only_problems: true }));
+    }
+    let answers = futures::future::join_all(calls).await;
+    let problem =
+        |node: NodeId, kind: ProblemKind| Problem::new(ProblemSubject::Node(map.name_of(node)), kind);
     let mut problems = Vec::new();
-    for (node, report) in ask_nodes(context, true).await {
-        let subject = ProblemSubject::Node(map.name_of(node));
-        problems.extend(of_tasks(&report).into_iter().map(|kind| Problem::new(subject.clone(), kind)));
+    for (node, answer) in missing.into_iter().zip(answers) {
+        if let Some(report) = answer {
+            reports.insert(node, report);
+        } else {
+            problems.push(problem(node, ProblemKind::TasksUnknown));
+        }
+    }
+    for (node, report) in reports {
+        problems.extend(of_tasks(&report).into_iter().map(|kind| problem(node, kind)));
     }
     problems
+}
+
+fn missing_reports(
+    map: &PartitionMap,
+    reports: &BTreeMap<NodeId, NodeTasks>,
+    known: &[Problem],
+) -> Vec<NodeId> {
+    let mut missing = Vec::new();
+    for node in map.nodes.values().filter(|node| !reports.contains_key(&node.id)) {
+        let subject = ProblemSubject::Node(node.name.clone());
+        let of_node = known.iter().filter(|problem| problem.subject == subject);
+        let kinds = Vec::from_iter(of_node.map(|problem| &problem.kind));
+        if owes_report(&node.version, &kinds) {
+            missing.push(node.id);
+        }
+    }
+    missing
 }
 
 async fn show_tasks(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
