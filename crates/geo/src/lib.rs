@@ -17,6 +17,7 @@ mod pairing;
 mod progress;
 mod receiver;
 mod remote_archive;
+mod replica_task;
 mod revocations;
 mod rotation;
 mod sender;

@@ -6,10 +6,12 @@
 use crate::context::{FollowingReplica, GeoNode, monotonic_ms};
 use crate::link::{CallFailure, QUICK};
 use crate::remote_archive::{OpenArchive, RESERVE_PERCENT, RemoteDatabase};
+use crate::replica_task;
 use crate::sender::IDLE_ANSWER;
 use crate::state::HistoryNews;
 use crate::wire::{GetWal, HeldWal, WalAnswer, WalRequest};
 use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
 use quorate_archive::branch::BranchFacts;
 use quorate_archive::codec;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
@@ -24,7 +26,7 @@ use quorate_model::usage::UsageCounter;
 use quorate_model::{Lsn, NodeId, Timeline};
 use quorate_reconfig_agent::instance::{Instance, LogIdentity, PostmasterState};
 use quorate_reconfig_agent::tunnel::{TunnelHandshake, TunnelReply};
-use quorate_tasks::spawn_once_on;
+use quorate_tasks::report_success;
 use quorate_transport::{PeerStream, StreamHandler, decode, encode, write_frame};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,19 +53,16 @@ pub struct FollowHandler(pub Arc<GeoNode>);
 impl StreamHandler for FollowHandler {
     async fn accept(&self, from: NodeId, hello: Bytes, mut stream: PeerStream) {
         let node = self.0.clone();
+        let hello: Option<TunnelHandshake> = decode(&hello).ok();
+        let Some(hello) = hello.filter(|_| from == node.link.node) else { return };
+        let replica = hello.replica;
         let serve = async move {
-            let feed =
-                RegionFeed::open(&node, decode(&hello).ok().filter(|_| from == node.link.node)?).await?;
+            let feed = RegionFeed::open(&node, hello).await?;
             write_frame(&mut stream, &encode(&TunnelReply::Accepted)).await.ok()?;
             Standby::new(stream).serve(&feed).await.ok()
         };
         // The tunnel tries again.
-        let _ = tokio_util::task::AbortOnDropHandle::new(spawn_once_on(
-            "geo.feed_replica",
-            &self.0.runtime,
-            serve,
-        ))
-        .await;
+        replica_task::run("geo.feed_replica", replica, &self.0.runtime, serve.boxed()).await;
     }
 }
 
@@ -356,7 +355,7 @@ impl WalFeed for RegionFeed {
             // A listing beside an archiver can miss an object.
             agent.set_stranded(self.instance.replica(), stranded >= 3);
             match round {
-                Ok(()) => {}
+                Ok(()) => report_success(),
                 Err(FeedFailure::Passing) => sleep(SHORT_PAUSE).await,
                 Err(FeedFailure::Trouble(why) | FeedFailure::Stranded(why)) => {
                     self.state.wal.lock().trouble = Some(why);

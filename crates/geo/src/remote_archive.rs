@@ -2,6 +2,7 @@
 
 use crate::context::{FollowingReplica, GeoNode};
 use crate::link::{CallFailure, QUICK};
+use crate::replica_task;
 use crate::sender::counter_of;
 use crate::wire::{
     ArchiveOffer, DatabaseCall, DatabaseResponse, GetArchiveObject, GetArchiveOffer, ListArchiveFolder,
@@ -23,14 +24,13 @@ use quorate_archive::store::{ArchiveStore, ListedFile, StoreReader};
 use quorate_model::backups::settings::NONE;
 use quorate_model::{CopyProgress, Database, DatabaseId, PartitionMap, ServerId, SettingOwner, settings};
 use quorate_reconfig_agent::instance::{Instance, RegionSeeder};
-use quorate_tasks::{Backoff, spawn_once_on};
+use quorate_tasks::Backoff;
 use quorate_transport::Request;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tokio_util::task::AbortOnDropHandle;
 
 /// For the owner's store to give a pack, or the listing of weeks of WAL.
 const OBJECT_LIMIT: Duration = Duration::from_secs(600);
@@ -229,6 +229,7 @@ impl RegionSeeder for ArchiveSeeder {
     ) -> Result<(), String> {
         let (node, instance, data, progress) =
             (self.0.clone(), instance.clone(), data.to_owned(), progress.clone());
+        let replica = instance.replica();
         let seed = async move {
             let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).seeded(instance.replica());
             loop {
@@ -255,9 +256,8 @@ impl RegionSeeder for ArchiveSeeder {
                 backoff.wait().await;
             }
         };
-        AbortOnDropHandle::new(spawn_once_on("geo.seed", &self.0.runtime, seed))
-            .await
-            .map_err(|error| error.to_string())?
+        let seeded = replica_task::run("geo.seed", replica, &self.0.runtime, seed.boxed()).await;
+        seeded.unwrap_or_else(|| Err("the seeding was interrupted".to_owned()))
     }
 }
 
