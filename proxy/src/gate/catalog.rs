@@ -125,7 +125,6 @@ impl CatalogReader {
                 tracing::info!(database = %self.gate.database(), %error, "the catalog could not be read");
                 // Sessions must not wait for the retry.
                 self.gate.catalog.begun.send_replace(self.generation);
-                self.rest = Some(Duration::ZERO);
                 // Behind a gate that is not open, the instance may have stopped.
                 let is_open = self.gate.passes(self.generation);
                 return if is_open { Err(error.into()) } else { Ok(NextRun::Within(AFTER_FAILURE)) };
