@@ -16,7 +16,7 @@ use crate::traffic::TRAFFIC_PERIOD_S;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
-use quorate_tasks::{NextRun, Task, TaskError, begin_run};
+use quorate_tasks::{NextRun, Task, TaskError, begin_run, once};
 use quorate_throttle::SessionLimiter;
 use quorate_transport::{Peers, StreamKind, TypedCalls};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -262,6 +262,6 @@ fn accept(shared: &Arc<ProxyContext>, tcp: TcpStream, peer: SocketAddr) {
     let set = tcp.set_nodelay(true).and_then(|()| SockRef::from(&tcp).set_tcp_keepalive(&keepalive));
     // Otherwise the client is gone already.
     if set.is_ok() {
-        tokio::spawn(serve(Arc::clone(shared), tcp.into(), Some(peer)));
+        tokio::spawn(once("proxy.session", serve(Arc::clone(shared), tcp.into(), Some(peer))));
     }
 }

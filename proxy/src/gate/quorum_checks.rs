@@ -11,6 +11,7 @@ use crate::session_handle::SessionHandle;
 use async_trait::async_trait;
 pub use quorate_model::{Commits, Reads};
 use quorate_model::{DatabaseId, Epoch, Lsn, SlotsReport};
+use quorate_tasks::once;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -129,7 +130,7 @@ impl Gate {
     ) -> CheckTicket {
         let (ticket, drive) = self.rounds(kind).request(session, slot);
         if drive {
-            tokio::spawn(Arc::clone(self).drive(kind));
+            tokio::spawn(once("proxy.check_quorum", Arc::clone(self).drive(kind)));
         }
         ticket
     }

@@ -7,6 +7,7 @@
 use crate::config::BEGIN_DELAY;
 use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
+use quorate_tasks::once;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub fn wake_soon(slot: &Arc<SessionHandle>) -> Instant {
         let mut line = here.lock();
         line.waits.push_back(Wait { until, slot: Arc::clone(slot), moment: slot.moment() });
         if !std::mem::replace(&mut line.is_watched, true) {
-            tokio::spawn(watch(Arc::clone(here)));
+            tokio::spawn(once("proxy.wake_sessions", watch(Arc::clone(here))));
         }
     });
     until
