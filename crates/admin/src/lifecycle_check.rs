@@ -28,11 +28,6 @@ pub async fn admit(session: &StatementContext, parsed: &ParsedStatement) -> Resu
         return Ok(());
     }
     let StatementStart::AfterWake { or_else } = decide()? else { return Ok(()) };
-    // Many statements at once take turns in the queue of wakes, and that wait does not count against the limit.
-    if let Some(backups) = session.context.backups() {
-        let database = lookup::database(&session.context.map(), name)?.id;
-        backups.wake(database).await;
-    }
     let woken = wake::until_awake(session, name, WakeCause::Order, WAKE_LIMIT).await;
     // The database may have been dropped or handed over meanwhile.
     decide()?;

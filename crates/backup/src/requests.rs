@@ -82,7 +82,7 @@ impl BackupNode {
     }
 
     /// Wakes a database that sleeps. The time limit begins again whenever the wake moves up in its line.
-    async fn until_awake(&self, id: DatabaseId) {
+    async fn until_awake(&self, id: DatabaseId, cause: WakeCause) {
         let is_dormant = || {
             let map = self.map();
             map.databases.get(&id).is_some_and(|database| map.is_dormant(database, quorate_clock::unix_ms()))
@@ -90,7 +90,7 @@ impl BackupNode {
         let mut until = tokio::time::Instant::now() + FLUSH_LIMIT;
         let mut position = Some(usize::MAX);
         while is_dormant() && tokio::time::Instant::now() < until {
-            self.parts.agent.request_wake(id, WakeCause::Order);
+            self.parts.agent.request_wake(id, cause);
             let ahead = self.parts.agent.wakes_ahead_of(id);
             if ahead < position {
                 position = ahead;
@@ -111,7 +111,7 @@ impl BackupNode {
     }
 
     pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
-        self.until_awake(database).await;
+        self.until_awake(database, WakeCause::Order).await;
         self.ask_primary(database, FlushArchive(database), FLUSH_LIMIT + QUICK).await
     }
 
@@ -154,8 +154,8 @@ impl Backups {
     }
 
     /// Requests a wake through this node's queue of wakes. Returns when the database is awake or the wake has stalled.
-    pub fn wake(&self, database: DatabaseId) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.until_awake(database))
+    pub fn wake(&self, database: DatabaseId, cause: WakeCause) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.until_awake(database, cause))
     }
 
     /// Waits until every commit that has been acknowledged can be restored, by its time too.
@@ -169,12 +169,12 @@ impl Backups {
     }
 
     pub async fn checkpoint(&self, database: DatabaseId) -> Result<(), String> {
-        self.0.until_awake(database).await;
+        self.0.until_awake(database, WakeCause::Order).await;
         self.0.ask_primary(database, CheckpointPrimary(database), CHECKPOINT_LIMIT).await
     }
 
     pub async fn create_point(&self, database: DatabaseId, name: &str) -> Result<Lsn, String> {
-        self.0.until_awake(database).await;
+        self.0.until_awake(database, WakeCause::Order).await;
         self.0.ask_primary(database, MarkRestorePoint(database, name.to_owned()), FLUSH_LIMIT + QUICK).await
     }
 
