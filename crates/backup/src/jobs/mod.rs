@@ -13,7 +13,7 @@ use quorate_clock::unix_ms;
 use quorate_model::backups::settings::ArchivePolicy;
 use quorate_model::backups::{ArchiveNote, ArchiveRecord, RequestedJobKind};
 use quorate_model::{Database, EventKind, Lsn};
-use quorate_tasks::{Backoff, NextRun, Task, WorkKind};
+use quorate_tasks::{Backoff, NextRun, Task, WorkKind, report_failure, waiting};
 use std::sync::Arc;
 use std::time::Duration;
 use tickets::{JobOffer, JobTickets};
@@ -92,6 +92,8 @@ pub struct Jobs {
     has_ended: bool,
     /// For each kind: the failures in a row, and when the last attempt ended.
     attempts: [Option<(u32, Instant)>; 3],
+    /// For each kind: keeps the task of a failed attempt listed, with its error, until the next attempt.
+    listed: [Option<DropGuard>; 3],
     /// The log did not reach the store, as the map last said.
     was_failing: bool,
     survey: Option<(SurveyReason, Instant)>,
@@ -228,9 +230,19 @@ impl Jobs {
             stop: stop.clone(),
         };
         let (send_result, result) = oneshot::channel();
+        let superseded = node.stop.child_token();
+        self.listed[kind.index().0] = Some(superseded.clone().drop_guard());
         let job = async move {
-            let _ = send_result.send(run.reporting_progress(kind).await);
+            let outcome = run.reporting_progress(kind).await;
+            let error = outcome.as_ref().err().cloned();
+            let _ = send_result.send(outcome);
             drop(place);
+            drop(run);
+            if let Some(error) = error {
+                // A task with one failure never counts as failing, so status gets no second alarm.
+                report_failure(error);
+                waiting("the next attempt", superseded.cancelled()).await;
+            }
         };
         // The task makes one attempt. The next one goes through the queue again, perhaps on the other standby.
         Task::new(["backup.base", "backup.proof", "backup.survey"][kind.index().0])

@@ -13,7 +13,7 @@ use pass::ScrubPass;
 use quorate_clock::unix_ms;
 use quorate_model::damage::{self, Damage, ScrubRecord};
 use quorate_model::settings::SCRUB_RATE;
-use quorate_model::{Database, DatabaseId, Lsn, NodeId, ReplicaId};
+use quorate_model::{CopyProgress, Database, DatabaseId, Lsn, NodeId, ReplicaId};
 use quorate_pg_files::page::PAGE_BYTES;
 use quorate_transport::{Protocol, Replied};
 use std::time::Duration;
@@ -26,11 +26,12 @@ impl Agent {
         instance: &Instance,
         database: &Database,
         request: u64,
+        show: impl Fn(CopyProgress),
     ) -> Result<(), HostError> {
         let mut pass = ScrubPass::new(self, instance, database, &database.current.voters);
         let first = self.map();
         pass.compare_lengths().await?;
-        pass.read_all(|progress| replica.state().scrub = Some(progress)).await?;
+        pass.read_all(show).await?;
         let (map, replicas) = (self.map(), pass.replicas());
         // Nothing is repaired while the primary is damaged, so this is the only way out of a mark: the operator has
         // dropped or rewritten what was damaged.

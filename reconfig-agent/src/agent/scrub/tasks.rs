@@ -4,10 +4,11 @@ use super::pass::ScrubPass;
 use crate::agent::Agent;
 use crate::agent::replica::LocalReplica;
 use crate::instance::Instance;
+use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::damage::{SCRUB_REQUEST, ScrubRecord};
 use quorate_model::settings::SCRUB_INTERVAL;
-use quorate_model::{Database, Epoch, Feature, PartitionMap, ReplicaId, Timeline};
+use quorate_model::{CopyProgress, Database, Epoch, Feature, PartitionMap, ReplicaId, Timeline};
 use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, WorkKind, waiting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,8 @@ struct Primary {
     replica: Arc<LocalReplica>,
     instance: Instance,
     began_ms: u64,
+    /// How far the last scrub had read, if it failed.
+    failed_at_bytes: Arc<Mutex<Option<u64>>>,
 }
 
 /// Dropping it ends the primary's tasks.
@@ -107,6 +110,7 @@ fn follow_primaries(agent: &Agent, watched: &mut BTreeMap<ReplicaId, WatchedPrim
                 replica: replica.clone(),
                 instance: instance.clone(),
                 began_ms: unix_ms(),
+                failed_at_bytes: Arc::default(),
             }
             .start(database)
         });
@@ -204,6 +208,14 @@ impl Primary {
         }
     }
 
+    /// Only progress beyond the last failure clears it, so a scrub that always fails at one page stays failing.
+    fn show_progress(&self, progress: CopyProgress) {
+        self.replica.state().scrub = Some(progress);
+        if self.failed_at_bytes.lock().take_if(|bytes| progress.done_bytes > *bytes).is_some() {
+            quorate_tasks::report_success();
+        }
+    }
+
     async fn scrub_if_due(&self) -> TaskResult {
         let next = self.next_scrub(&self.agent.map());
         let kind = match next {
@@ -221,11 +233,13 @@ impl Primary {
         };
         let Some(database) = self.stable_record() else { return Ok(NextRun::OnTrigger) };
         let request = self.request_in(&self.agent.map());
+        let show = |progress: CopyProgress| self.show_progress(progress);
         let outcome = tokio::select! {
-            outcome = self.agent.scrub(&self.replica, &self.instance, &database, request) => outcome,
+            outcome = self.agent.scrub(&self.replica, &self.instance, &database, request, show) => outcome,
             () = async { _ = maps.wait_for(|map| self.request_in(map) != request).await } => Ok(()),
         };
-        self.replica.state().scrub = None;
+        let read_bytes = self.replica.state().scrub.take().map_or(0, |progress| progress.done_bytes);
+        *self.failed_at_bytes.lock() = outcome.is_err().then_some(read_bytes);
         outcome.inspect_err(
             |error| tracing::info!(database = %database.id, %error, "the scrub is begun again"),
         )?;
