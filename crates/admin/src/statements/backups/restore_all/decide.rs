@@ -95,7 +95,7 @@ pub fn existing(map: &PartitionMap, job: &JobRecord, item: &JobItem) -> Option<J
             return Some(failed(item, error.hint("Repeat the statement when the drop has ended.")));
         }
     }
-    if item.folders.iter().any(|folder| origin.contains(folder)) {
+    if item.folders.iter().any(|folder| folder_in(origin) == Some(folder.as_str())) {
         return Some(match item.state {
             JobItemState::Begun => with(JobItemState::Done, item.detail.clone()),
             _ => with(JobItemState::Exists, Some(format!("restored from {origin}"))),
@@ -105,6 +105,12 @@ pub fn existing(map: &PartitionMap, job: &JobRecord, item: &JobItem) -> Option<J
     let mut update = with(JobItemState::Exists, Some(why.to_owned()));
     update.notices.insert(0, SqlError::warning(format!("{} exists, but {why}", name_of(item))));
     Some(update)
+}
+
+/// The folder in a [`RESTORED_FROM`] fact, whose form is `server.database (folder) as of time`.
+fn folder_in(origin: &str) -> Option<&str> {
+    let (source, _) = origin.rsplit_once(") as of ")?;
+    source.rsplit_once(" (").map(|(_, folder)| folder)
 }
 
 fn verdict(job: &JobRecord) -> JobUpdate {

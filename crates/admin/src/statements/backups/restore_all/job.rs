@@ -7,6 +7,7 @@ use crate::jobs::{JobContext, JobDecision, JobFailure, JobProgram};
 use crate::statement::StatementContext;
 use crate::statements::alter::OwnerName;
 use crate::statements::backups::{restore, restored_settings, source};
+use quorate_archive::error::STORE_HINT;
 use quorate_archive::keys::Keyring;
 use quorate_archive::names::moment;
 use quorate_archive::planner::RestoreTarget;
@@ -39,7 +40,9 @@ impl JobProgram for RestoreJob {
             self.restore.as_of_us.map_or(RestoreTarget::Latest, |us| RestoreTarget::Time(moment(us)));
         match action {
             RestoreAction::Plan => {
-                Ok(plan(&session, &self.archive(run).await?, self.restore.server.as_deref(), &target).await?)
+                let archive = self.archive(run).await?;
+                let planned = plan(&session, &archive, self.restore.server.as_deref(), &target).await;
+                planned.map_err(|error| classify(run, error))
             }
             RestoreAction::Start(item) => {
                 let start = ItemStart { run, session, archive: self.archive(run).await?, target, item };
@@ -61,6 +64,20 @@ impl RestoreJob {
         let key = run.secret().await?.map(|secret| Keyring::parse(&String::from_utf8_lossy(&secret.0)));
         Ok(ForeignArchive { address, cluster, folder, key: key.transpose()? })
     }
+}
+
+/// A durable job runs on the map's leader, and retries errors of the store a few times.
+fn classify(run: &JobContext<'_>, mut error: SqlError) -> JobFailure {
+    if run.attempt.is_none() {
+        return error.into();
+    }
+    if error.hint.as_deref() == Some(STORE_HINT) {
+        error = error.hint(
+            "Check the address, the store and the credentials on the map's leader, which runs the restore.",
+        );
+    }
+    let may_pass = [SqlError::NO_RESOURCES, SqlError::IO].contains(&&*error.code);
+    if may_pass && run.job.failures < QUICK_RETRIES { JobFailure::Transient(error) } else { error.into() }
 }
 
 /// One [`RestoreAction::Start`].
@@ -91,12 +108,8 @@ impl ItemStart<'_> {
 
     /// One database's failure does not end the job.
     fn after_error(&self, error: SqlError) -> Result<JobUpdate, JobFailure> {
-        let is_durable = self.run.attempt.is_some();
-        let may_pass = [SqlError::NO_RESOURCES, SqlError::IO].contains(&&*error.code)
-            && self.run.job.failures < QUICK_RETRIES;
-        match JobFailure::from(error) {
-            JobFailure::Transient(error) if is_durable => Err(JobFailure::Transient(error)),
-            JobFailure::Final(error) if is_durable && may_pass => Err(JobFailure::Transient(error)),
+        match classify(self.run, error) {
+            JobFailure::Transient(error) if self.run.attempt.is_some() => Err(JobFailure::Transient(error)),
             JobFailure::Transient(error) | JobFailure::Final(error) => Ok(decide::failed(&self.item, error)),
         }
     }

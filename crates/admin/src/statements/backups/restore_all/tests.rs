@@ -51,9 +51,11 @@ fn a_restore_meets_its_name_in_every_life_cycle_state() {
         let (mut map, database) = map_in(named(column));
         assert_eq!(start(&map, JobItemState::Pending), Some(JobItemState::Exists), "{column}");
         assert_eq!(start(&map, JobItemState::Begun), Some(JobItemState::Exists), "{column}");
-        let facts = [(RESTORED_FROM.to_owned(), FOLDER.to_owned())].into();
-        map.apply(Command::SetDatabaseFacts { database, facts }).unwrap();
-        assert_eq!(start(&map, JobItemState::Begun), Some(JobItemState::Done), "{column}");
+        for (folder, expected) in [("workshop/app-1", JobItemState::Exists), (FOLDER, JobItemState::Done)] {
+            let facts = [(RESTORED_FROM.to_owned(), format!("shop.app ({folder}) as of 0/1000000"))].into();
+            map.apply(Command::SetDatabaseFacts { database, facts }).unwrap();
+            assert_eq!(start(&map, JobItemState::Begun), Some(expected), "{column}");
+        }
     }
     assert_eq!(start(&map_in(named("dropping")).0, JobItemState::Pending), Some(JobItemState::Failed));
     assert_eq!(start(&map_in(named("dropped")).0, JobItemState::Pending), None);
