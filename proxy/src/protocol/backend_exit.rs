@@ -26,7 +26,7 @@ pub fn ends_only_backend(body: &[u8]) -> bool {
 }
 
 /// Why a backend has ended without a message after its wait for the quorum was cut short. That is what a signal does to it
-/// there (`SyncRepWaitForLSN`).
+/// there (`SyncRepWaitForLSN`). A gate sends this text to the session's node, which compares it, so it must not change.
 pub const SIGNALLED_IN_COMMIT: &str = "the server closed the connection while its commit waited";
 
 /// Whether an exit message is the reply to SIGTERM.
