@@ -110,13 +110,14 @@ struct TenantFollower {
 
 impl TenantFollower {
     fn task(self, stop: &CancellationToken) -> TaskFuture {
-        // The agent does not announce new instances.
-        let task = Task::new("governor.follow_tenants").on_change("map", self.map.watch()).every(PACE);
+        let task = Task::new("governor.follow_tenants")
+            .on_change("map", self.map.watch())
+            .on_change("replicas", self.agent.replica_changes());
         task.until(stop).repeat(self, |tenants| {
             Box::pin(async move {
                 let map = tenants.map.watch().borrow().clone();
                 tenants.follow(&map);
-                Ok(tenants.board.attention().space_every.map_or(NextRun::OnTrigger, NextRun::Within))
+                Ok(NextRun::OnTrigger)
             })
         })
     }

@@ -134,7 +134,7 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
         "admin.open_port",
         serve_admin(server, admin, socket::bind(&config.run_dir), readiness.subscribe(), stop.clone()),
     );
-    keep_membership(config.clone(), &operator, tls, warning, &stop);
+    keep_membership(config.clone(), &operator, &secrets, tls, warning, &stop);
     let restarter = Restarter::new(config.pg_bin.clone(), &unserved.postgres, leave.clone());
     let postgres = restarter.postgres.clone();
     let inspector = Inspector {
@@ -267,6 +267,7 @@ async fn serve_admin(
 fn keep_membership(
     config: Config,
     operator: &AdminService,
+    secrets: &NodeSecrets,
     client_tls: Option<Arc<ClientTls>>,
     warning: watch::Sender<Option<String>>,
     stop: &CancellationToken,
@@ -300,7 +301,7 @@ fn keep_membership(
         warning,
     };
     greeter.start(stop);
-    keeper.start(stop);
+    keeper.start(secrets.certificate_loaded.clone(), stop);
 }
 
 /// A second Ctrl-C skips the handover. A second SIGTERM does not: some supervisors send one to the process and one to its

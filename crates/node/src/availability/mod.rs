@@ -26,6 +26,7 @@ use stamp::Stamp;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -47,6 +48,8 @@ pub struct Measurement {
     node: NodeId,
     meter: Arc<Mutex<Meter>>,
     stamp: Stamp,
+    /// Notified after every sample that leaves something to report, so a failed report is sent again.
+    has_reports: Arc<Notify>,
 }
 
 impl Measurement {
@@ -54,7 +57,8 @@ impl Measurement {
     pub fn resume(node: NodeId, map: &PartitionMap, data_dir: &Path) -> Measurement {
         let stamp = Stamp::in_directory(data_dir);
         let last_ran_ms = stamp.read().unwrap_or(u64::MAX).min(unix_ms());
-        Measurement { node, meter: Arc::new(Mutex::new(Meter::resume(node, map, last_ran_ms))), stamp }
+        let meter = Arc::new(Mutex::new(Meter::resume(node, map, last_ran_ms)));
+        Measurement { node, meter, stamp, has_reports: Arc::default() }
     }
 
     pub fn start(
@@ -80,7 +84,8 @@ impl Measurement {
             )
             .spawn();
         Task::new("availability.send_reports")
-            .every(TELL)
+            .on_notify("reports", own.has_reports.clone())
+            .min_pause(TELL)
             .until(stop)
             .repeat((own.clone(), map.clone(), peers.clone()), |(own, map, peers)| {
                 Box::pin(async move {
@@ -130,6 +135,9 @@ impl Measurement {
             };
             observation::of(self.node, database, &evidence)
         });
+        if !self.meter.lock().untold(&known, now_ms).is_empty() {
+            self.has_reports.notify_one();
+        }
         NextRun::Within((SAMPLE_PER_REPLICA * pulses.len() as u32).clamp(SHORTEST_SAMPLE, LONGEST_SAMPLE))
     }
 

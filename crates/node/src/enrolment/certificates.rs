@@ -18,14 +18,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A cluster whose authority is the operator's has no key to find.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// Neither the voters nor the loaded certificate announce their changes.
+/// The map does not announce a change of its voters.
 const POLL: Duration = Duration::from_millis(250);
 const SEARCH_BACKOFF: Backoff = Backoff::new(POLL, LONGEST_PAUSE);
 /// A certificate that cannot be renewed is warned of this long before its end.
@@ -75,14 +75,18 @@ fn usable_for(validity: Range<u64>, now: u64) -> u64 {
 }
 
 impl CertificateKeeper {
-    pub fn start(self, stop: &CancellationToken) {
+    /// Whoever else reloads the node's certificate must notify `loaded`.
+    pub fn start(self, loaded: Arc<Notify>, stop: &CancellationToken) {
         let keeper = Arc::new(self);
         let task =
             |name, period| Task::new(name).every(period).backoff(Backoff::new(period, period)).until(stop);
         task("membership.renew_certificate", TICK)
-            .repeat((keeper.clone(), Instant::now(), None), |(keeper, next_attempt, error)| {
-                Box::pin(keeper.keep_certificate(next_attempt, error))
-            })
+            .repeat(
+                (keeper.clone(), loaded.clone(), Instant::now(), None),
+                |(keeper, loaded, next_attempt, error)| {
+                    Box::pin(keeper.keep_certificate(loaded, next_attempt, error))
+                },
+            )
             .spawn();
         task("membership.hold_ca_key", POLL)
             .repeat((keeper.clone(), BTreeSet::new(), SEARCH_BACKOFF), |(keeper, holders, backoff)| {
@@ -91,7 +95,7 @@ impl CertificateKeeper {
             .spawn();
         if let Some(tls) = keeper.client_tls.clone().filter(|_| keeper.needs_client_pair) {
             Task::new("membership.sign_client_pair")
-                .woken_by("timer")
+                .on_notify("certificate", loaded)
                 .until(stop)
                 .repeat((keeper, tls, None, SEARCH_BACKOFF), |(keeper, tls, made_for, backoff)| {
                     Box::pin(keeper.keep_client_pair(tls, made_for, backoff))
@@ -102,15 +106,16 @@ impl CertificateKeeper {
 
     #[deprecated(note = "use `start`")]
     pub async fn run(self) {
-        crate::scoped::until_dropped(CancellationToken::new(), |stop| self.start(stop)).await;
+        crate::scoped::until_dropped(CancellationToken::new(), |stop| self.start(Arc::default(), stop)).await;
     }
 
     async fn keep_certificate(
         &self,
+        loaded: &Notify,
         next_attempt: &mut Instant,
         renewal_error: &mut Option<anyhow::Error>,
     ) -> TaskResult {
-        let mut unusable = self.reload().await.err();
+        let mut unusable = self.reload(loaded).await.err();
         let CertificateFacts { not_before, not_after: end, .. } = self.link.identity.certificate();
         let left_s = usable_for(not_before..end, unix_ms() / 1000);
         record_certificate_end(end);
@@ -120,7 +125,7 @@ impl CertificateKeeper {
             // A node whose clock is far ahead finds each new certificate due again.
             *next_attempt = Instant::now() + Duration::from_secs(left_s / 100).clamp(TICK, LONGEST_PAUSE);
             *renewal_error = self.renew().await.err();
-            unusable = self.reload().await.err();
+            unusable = self.reload(loaded).await.err();
         }
         let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
             let from = iso8601(not_before * 1000);
@@ -154,9 +159,10 @@ impl CertificateKeeper {
         tokio::task::spawn_blocking(move || tls.unusable_change()).await.ok()?
     }
 
-    async fn reload(&self) -> anyhow::Result<()> {
+    async fn reload(&self, loaded: &Notify) -> anyhow::Result<()> {
         let identity = self.link.identity.clone();
         if tokio::task::spawn_blocking(move || identity.reload()).await?? {
+            loaded.notify_one();
             let until = iso8601(self.link.identity.certificate().not_after * 1000);
             tracing::info!(until, "this node uses a new certificate");
         }
@@ -201,7 +207,7 @@ impl CertificateKeeper {
             }
             backoff.reset();
         }
-        Ok(NextRun::Within(POLL))
+        Ok(NextRun::OnTrigger)
     }
 
     /// A certificate and its key, as PEM.

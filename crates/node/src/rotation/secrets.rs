@@ -9,7 +9,7 @@ use quorate_transport::authority::NodeKey;
 use quorate_transport::certificate::fingerprint;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 const PASSWORD_CHECK: Duration = Duration::from_secs(1);
@@ -18,6 +18,8 @@ pub struct NodeSecrets {
     /// The one in use first.
     pub cluster_keys: watch::Sender<Vec<[u8; 32]>>,
     pub admin_password: watch::Sender<String>,
+    /// Notified by whoever loads changed certificate files.
+    pub(crate) certificate_loaded: Arc<Notify>,
     /// Held during a step.
     pub(super) pending: Mutex<PendingSecrets>,
 }
@@ -35,6 +37,7 @@ impl NodeSecrets {
         Ok(Arc::new(NodeSecrets {
             cluster_keys: watch::Sender::new(keys),
             admin_password: watch::Sender::new(password),
+            certificate_loaded: Arc::default(),
             pending: Mutex::default(),
         }))
     }

@@ -122,6 +122,7 @@ fn take_step(
                 )?;
             }
             identity.reload()?;
+            secrets.certificate_loaded.notify_one();
             if pending.ca.as_ref().is_none_or(|(latest, _)| *latest != certificate) {
                 pending.ca = Some((certificate, NodeKey::generate()?));
             }
@@ -137,11 +138,13 @@ fn take_step(
             ensure!(authority::is_for(&certificate, key), SUPERSEDED);
             authority::replace_certificate(tls_dir, &certificate, Some(key))?;
             identity.reload()?;
+            secrets.certificate_loaded.notify_one();
         }
         SecretStep::KeepOnlyCa(certificate, fingerprint) => {
             ensure!(identity.authority() == fingerprint, SUPERSEDED);
             authority::write(tls_dir, CA_FILE, &certificate, Secrecy::Public)?;
             identity.reload()?;
+            secrets.certificate_loaded.notify_one();
         }
         SecretStep::SetPassword(password) => {
             replace(&config.admin.password_file, &password)?;
