@@ -28,6 +28,8 @@ type Shares = BTreeMap<CpuGroup, CpuShare>;
 #[derive(Default)]
 struct ShareKeeper {
     groups: Option<CpuGroups>,
+    /// Whether the groups have ever worked. Some containers let a group be made, but not used.
+    has_placed: bool,
     /// The quotas of those who use parallel workers, and when each was set.
     quotas: BTreeMap<CpuGroup, (u64, Instant)>,
     /// What each backend was last given.
@@ -127,7 +129,8 @@ impl ShareKeeper {
                 tracing::warn!("processor shares: {now}");
                 board.set_shares(now);
             }
-            placed
+            self.has_placed |= placed.is_ok();
+            if self.has_placed { placed } else { Ok(()) }
         } else {
             self.set_priorities(board, &all, budgets.len() > 1);
             Ok(())
