@@ -2,11 +2,12 @@
 
 use super::StatementSpec;
 use super::show_status::{cluster_subject, database_faults};
+use super::show_tasks::{ask_nodes, task_problems};
 use crate::checks::{MAX_FINDINGS, NodeFindings, evaluate_nodes};
 use crate::fleet::{inspect_node, inspect_nodes};
 use crate::inspection::{ExamineNode, InspectArrivals, InspectVitals};
 use crate::permission::Permission;
-use crate::problems::{Problem, ProblemSeverity, ProblemSubject};
+use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -18,7 +19,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["CHECK", "CLUSTER"],
     permission: Permission::VIEWER,
     syntax: "CHECK CLUSTER",
-    help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups, versions and keys, and the map, databases and backups",
+    help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups, versions and keys, and the map, databases, backups and tasks",
     example: "CHECK CLUSTER",
     parse: |_| Ok(Arc::new(CheckCluster)),
 };
@@ -26,14 +27,14 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COLUMNS: &[Column] = &[
     text(
         "check",
-        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, map, databases or backups.",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, map, databases, backups or tasks.",
     ),
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
     text("hint", "What to do, or NULL."),
     text(
         "code",
-        "For a finding about the map, databases or backups, the [problem's code](problems.md). Otherwise NULL.",
+        "For a finding about the map, databases, backups or tasks, the [problem's code](problems.md). Otherwise NULL.",
     ),
 ];
 
@@ -54,11 +55,12 @@ impl AdminStatement for CheckCluster {
             let vitals = inspect_node(context, node, InspectVitals).await?;
             Some((node, (asked_ms..=context.now_ms(), vitals)))
         };
-        let (vitals, examinations, throttles, faults) = tokio::join!(
+        let (vitals, examinations, throttles, faults, task_reports) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
             inspect_nodes(context, ExamineNode { round }),
             context.throttles(false),
-            database_faults(session)
+            database_faults(session),
+            ask_nodes(context, true)
         );
         let arrivals = inspect_nodes(context, InspectArrivals { round }).await;
         let found = NodeFindings {
@@ -68,6 +70,17 @@ impl AdminStatement for CheckCluster {
             throttles,
             ..NodeFindings::default()
         };
+        // The check `nodes` reports silent nodes, so they are not asked for their tasks again.
+        let mut silent = Vec::new();
+        for node in map.nodes.values() {
+            if !found.vitals.contains_key(&node.id) {
+                silent.push(Problem::new(
+                    ProblemSubject::Node(node.name.clone()),
+                    ProblemKind::NodeUnreachable,
+                ));
+            }
+        }
+        let of_tasks = task_problems(context, &map, task_reports, &silent).await;
         let mut rows: Vec<ResultRow> = evaluate_nodes(&map, &found)
             .into_iter()
             .map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into(), Null])
@@ -77,6 +90,7 @@ impl AdminStatement for CheckCluster {
         rows.extend(problem_rows("map", "a majority confirms it", of_map.as_slice()));
         rows.extend(problem_rows("databases", "no known fault", &faults.unwrap_or_default()));
         rows.extend(problem_rows("backups", "every database has an archive", of_backups.as_slice()));
+        rows.extend(problem_rows("tasks", "no known fault", &of_tasks));
         Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows })
     }
 }
