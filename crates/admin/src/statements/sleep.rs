@@ -4,14 +4,19 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
+use crate::tasks::SLEEP_IS_QUEUED;
 use crate::wake;
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
-use quorate_model::{Command, Database, DatabaseName, SqlError, lookup};
+use quorate_model::{Command, Database, DatabaseId, DatabaseName, SqlError, lookup};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How often a sleep that takes long asks whether it waits in the work queue.
+const QUEUE_CHECK: Duration = Duration::from_secs(5);
+/// Beyond this time, the wait in the queue counts against [`PATIENCE`].
+const QUEUE_LIMIT: Duration = Duration::from_secs(600);
 
 pub const SLEEP: StatementSpec = StatementSpec {
     words: &["SLEEP", "DATABASE"],
@@ -36,22 +41,41 @@ async fn set_due(session: &StatementContext, database: &Database, due: String) -
     session.propose(Command::SetDatabaseFacts { database: database.id, facts }).await.map(drop)
 }
 
+async fn sleeps_in_time(session: &StatementContext, id: DatabaseId) -> bool {
+    let mut maps = session.context.map_watch();
+    let began = Instant::now();
+    let mut deadline = began + PATIENCE;
+    loop {
+        let pause = QUEUE_CHECK.min(deadline.saturating_duration_since(Instant::now()));
+        // The database may have been woken again before this node has seen it asleep.
+        let has_slept = maps.wait_for(|map| map.database_value(id, &SLEEP_DUE).is_none());
+        let outcome = timeout(pause, has_slept).await.map(|found| found.is_ok());
+        if outcome.is_ok() || Instant::now() >= deadline {
+            return outcome.unwrap_or(false);
+        }
+        let reports = session.context.reports().await;
+        let is_queued = reports.iter().any(|report| {
+            report.database == id && report.details.kept_awake_by.as_deref() == Some(SLEEP_IS_QUEUED)
+        });
+        if is_queued && began.elapsed() < QUEUE_LIMIT {
+            deadline = Instant::now() + QUEUE_CHECK + PATIENCE;
+        }
+    }
+}
+
 #[derive(Debug)]
 struct SleepDatabase(DatabaseName);
 
 impl AdminStatement for SleepDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.context.map();
-        let mut maps = session.context.map_watch();
         let before = lookup::database(&map, &self.0)?;
         if before.is_asleep() {
             return Ok(StatementResult::Done("SLEEP DATABASE"));
         }
         set_due(session, before, "1".to_owned()).await?;
         session.catch_up().await;
-        // It may have been woken again before this node has seen it asleep.
-        let has_slept = maps.wait_for(|map| map.database_value(before.id, &SLEEP_DUE).is_none());
-        if timeout(PATIENCE, has_slept).await.is_ok_and(|found| found.is_ok()) {
+        if sleeps_in_time(session, before.id).await {
             return Ok(StatementResult::Done("SLEEP DATABASE"));
         }
         let mut reports =

@@ -7,6 +7,7 @@ mod idle;
 
 use idle::{IdleBook, IdleSpell};
 use parking_lot::Mutex;
+use quorate_admin::tasks::SLEEP_IS_QUEUED;
 use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
@@ -16,12 +17,14 @@ use quorate_model::{Command, DatabaseId, GateReport, Lsn};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
-use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, WorkKind, spawn_once};
+use quorate_tasks::{
+    Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, WorkKind, WorkTicket, spawn_once,
+};
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Gates only count their uses, so the counts are sampled this often while a database here may sleep.
@@ -61,6 +64,7 @@ struct Preparation {
     spell: IdleSpell,
     due: DueDatabases,
     backoff: Backoff,
+    has_result: bool,
 }
 
 impl IdleWatch {
@@ -84,8 +88,14 @@ impl IdleWatch {
         for (database, spell) in now_due {
             preparations.ensure(database, |_| {
                 let backoff = PREPARE_AGAIN.seeded(database);
-                let preparation =
-                    Preparation { sleeper: sleeper.clone(), database, spell, due: due.clone(), backoff };
+                let preparation = Preparation {
+                    sleeper: sleeper.clone(),
+                    database,
+                    spell,
+                    due: due.clone(),
+                    backoff,
+                    has_result: false,
+                };
                 Task::new("sleep.prepare")
                     .subject(database)
                     .woken_by("idleness")
@@ -108,7 +118,7 @@ impl Preparation {
     async fn run(&mut self) -> TaskResult {
         let id = self.database;
         let sleeper = self.sleeper.clone();
-        let place = sleeper.agent.work_queue().enter(WorkKind::Sleep).await;
+        let place = self.wait_for_turn().await;
         if !sleeper.map.last_known().databases.get(&id).is_some_and(|database| database.is_stable()) {
             return Ok(NextRun::Within(TICK));
         }
@@ -121,12 +131,34 @@ impl Preparation {
             Ok(offer) => SleepReadiness::Ready { term: self.spell.term, uses: self.spell.uses, offer },
             Err(obstacle) => SleepReadiness::KeptAwake(obstacle),
         };
+        self.publish(readiness);
+        self.has_result = true;
+        Ok(NextRun::Within(self.backoff.next_delay()))
+    }
+
+    /// Reports a long wait, for `SLEEP DATABASE`, unless that would replace an offer or an obstacle.
+    async fn wait_for_turn(&self) -> WorkTicket {
+        let queue = self.sleeper.agent.work_queue();
+        let mut turn = std::pin::pin!(queue.enter(WorkKind::Sleep));
+        if self.has_result {
+            return turn.await;
+        }
+        if let Ok(place) = timeout(TICK, turn.as_mut()).await {
+            return place;
+        }
+        self.publish(SleepReadiness::KeptAwake(SLEEP_IS_QUEUED.to_owned()));
+        let place = turn.await;
+        self.publish(SleepReadiness::NotDue);
+        place
+    }
+
+    fn publish(&self, readiness: SleepReadiness) {
+        let id = self.database;
         // The lock keeps this result from overwriting the end of the idle period.
         let due = self.due.lock();
         if due.get(&id) == Some(&self.spell) {
             self.sleeper.agent.set_sleep_readiness(id, readiness);
         }
-        Ok(NextRun::Within(self.backoff.next_delay()))
     }
 }
 
