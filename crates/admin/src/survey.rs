@@ -366,7 +366,7 @@ impl ClusterSurvey<'_> {
             None => ProblemKind::ReplicaRebuilding { node, reason, progress: "it has begun".to_owned() },
         };
         let state = if damage.is_requested { "rebuilding" } else { "damaged" };
-        Some(Problem { subject, kind, state })
+        Some(Problem { state, ..Problem::new(subject, kind) })
     }
 
     /// Whether its failover is suspended, and not that of the whole cluster.

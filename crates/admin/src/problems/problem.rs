@@ -65,11 +65,27 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// The subject's state in a word or two. It is the table's, unless the survey knows better, as of a sleeping database.
     pub state: &'static str,
+    /// Whether the table's next step must wait until the cluster has a majority again.
+    pub awaits_majority: bool,
 }
 
 impl Problem {
     pub fn new(subject: ProblemSubject, kind: ProblemKind) -> Problem {
-        Problem { subject, state: kind.spec().state, kind }
+        Problem { subject, state: kind.spec().state, kind, awaits_majority: false }
+    }
+
+    /// Withholds advice that a cluster without a majority would refuse. A machine can still be repaired.
+    pub(crate) fn note_missing_majority(&mut self) {
+        let is_of_membership = matches!(
+            self.kind,
+            ProblemKind::NodeDown { .. }
+                | ProblemKind::NodeShutOut
+                | ProblemKind::NodeLeaving { .. }
+                | ProblemKind::NodeDraining { .. }
+                | ProblemKind::NodeDrained { .. }
+        );
+        let is_of_machines = matches!(self.subject, ProblemSubject::Cluster(_) | ProblemSubject::Node(_));
+        self.awaits_majority = is_of_membership || !is_of_machines;
     }
 
     pub fn code(&self) -> &'static str {
@@ -87,6 +103,9 @@ impl Problem {
 
     /// What to do, in whole sentences.
     pub fn next_step(&self) -> String {
+        if self.awaits_majority {
+            return "Restore the cluster's majority first.".to_owned();
+        }
         self.fill(self.kind.spec().next_step)
     }
 
@@ -113,6 +132,15 @@ pub(crate) fn statement_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removal_is_advised_only_with_a_majority() {
+        let kind = ProblemKind::NodeDown { time: "9 s".to_owned() };
+        let mut problem = Problem::new(ProblemSubject::Node("n2".to_owned()), kind);
+        assert!(problem.next_step().contains("quorate remove n2"));
+        problem.note_missing_majority();
+        assert_eq!(problem.next_step(), "Restore the cluster's majority first.");
+    }
 
     #[test]
     fn advice_quotes_a_tenants_name() {

@@ -141,6 +141,9 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
     rows.extend(crate::jobs::problems(&map).map(StatusRow::from));
     rows.extend(of_regions);
+    if !has_majority {
+        rows.iter_mut().for_each(|row| row.problem.note_missing_majority());
+    }
     rows.sort_by_key(|row| Reverse(row.problem.severity()));
     let worst = rows.first().map(|row| row.problem.severity());
     let first = cluster_row(session, &map, has_majority, worst).await;

@@ -90,9 +90,7 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
     let listed =
         [(&nodes, max_nodes), (&operations, max_nodes), (&databases, max_databases), (&geo, max_databases)];
     let listed = listed.into_iter().flat_map(|(rows, max)| rows.iter().copied().take(max));
-    // Without a majority, other steps such as a removal would be refused.
-    let has_majority = status.first().is_some_and(|cluster| cluster.text("state") != "no majority");
-    lines.extend(next_steps(status.first().into_iter().chain(listed.filter(|_| has_majority))));
+    lines.extend(next_steps(status.first().into_iter().chain(listed)));
     printable(&lines.join("\n"))
 }
 
