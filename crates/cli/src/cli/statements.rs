@@ -54,8 +54,11 @@ impl FromArgMatches for ShowCommand {
 
 impl Subcommand for ShowCommand {
     fn augment_subcommands(command: Command) -> Command {
-        let all =
-            Arg::new("all").long("all").action(ArgAction::SetTrue).help("Add the long work that has no id");
+        let all = Arg::new("all")
+            .long("all")
+            .help_heading(None)
+            .action(ArgAction::SetTrue)
+            .help("Add the long work that has no id");
         command
             .subcommands(
                 SHOWN.map(|name| ClientArgs::augment_args(Command::new(name)).about(about(&statement(name)))),
