@@ -122,7 +122,7 @@ pub fn evaluate_nodes(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResu
     let unfinished = map.cluster_settings.iter().filter(|(name, _)| name.starts_with(ROTATION_PREFIX));
     // The region key goes with the last region.
     let unfinished = unfinished.filter(|(name, _)| !name.ends_with(".region") || map.regions.key.is_some());
-    let mut rotation = warning("rotation", "Run it to its end, or the former secret is still accepted.")
+    let mut rotation = warning("rotation", "Begin it again, or the former secret is still accepted.")
         .evaluate(
             String::new(),
             unfinished.map(|(_, statement)| format!("{statement} has begun and not ended")).collect(),

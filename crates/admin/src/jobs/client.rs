@@ -33,7 +33,11 @@ pub async fn run(
     if !context.map().supports(Feature::Jobs) {
         return run_here(context, program, spec, secret.as_ref(), notices).await;
     }
-    await_turn(context, &spec.kind, notices).await?;
+    // These statements have waited before they made their secret, which another rotation would make stale.
+    if !matches!(spec.kind, JobKind::RotateClusterKey | JobKind::PrepareCa { .. } | JobKind::RotateCa { .. })
+    {
+        await_turn(context, &spec.kind, notices).await?;
+    }
     if let Some(secret) = secret {
         spec.secret_id = Some(context.share_job_secret(secret).await?);
     }
@@ -72,7 +76,13 @@ pub async fn await_turn(
     kind: &JobKind,
     notices: &mpsc::Sender<SqlError>,
 ) -> Result<(), SqlError> {
-    while let Some(other) = context.map().conflicting_job(kind).map(|job| job.id) {
+    while let Some(job) = context.map().conflicting_job(kind).cloned() {
+        let other = job.id;
+        // A second rotation would replace the CA that clients were just prepared for.
+        if matches!(job.spec.kind, JobKind::RotateCa { .. }) {
+            return Err(SqlError::in_use(format!("operation {other} is rotating the CA already"))
+                .hint(format!("WAIT OPERATION {other} waits until it ends.")));
+        }
         let text =
             format!("waiting for the end of operation {other}; CANCEL OPERATION {other} stops that one");
         tell(notices, SqlError::notice(text)).await;
@@ -159,7 +169,8 @@ fn outcome(job: JobRecord) -> Result<JobRecord, SqlError> {
         OperationState::Failed(reason) => {
             Err(job.last_error.clone().unwrap_or_else(|| SqlError::system(reason)))
         }
-        _ => Err(SqlError::cancelled(format!("{} ({}) was cancelled", job.spec.kind.name(), job.id))),
+        _ => Err(SqlError::cancelled(format!("{} ({}) was cancelled", job.spec.kind.name(), job.id))
+.hint("What it has done stays, so after a rotation the former secret may still work. To finish, run the statement again without the same KEY.")),
     }
 }
 

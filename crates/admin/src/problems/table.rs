@@ -160,7 +160,7 @@ problems! {
     // Replicas.
     CopiesMissing { missing: String } = "copies_missing", Degraded, "open",
         "The database lacks a copy, and waits for {missing}.",
-        "Bring missing nodes back. Otherwise their copies are rebuilt, if another node has room.";
+        "If a node is down, bring it back. Otherwise the copy restarts by itself, or is rebuilt if a node has room.";
     FollowerCopiesMissing { missing: String } = "follower_copies_missing", Degraded, "following",
         "The database follows another region with too few copies. It waits for {missing}.",
         "Bring its nodes back: a failover to this region needs these copies.";

@@ -201,7 +201,9 @@ impl Inspector {
             (_, Some(instance)) => {
                 spawn_blocking(move || instance.end_of_log(LOG_BYTES)).await.unwrap_or_default()
             }
-            (_, None) => String::new(),
+            (_, None) => {
+                "(This replica is not running. If its database sleeps, wake it to read the log.)".to_owned()
+            }
         };
         let mut last = Vec::from_iter(text.lines().rev().take(lines).map(str::to_owned));
         last.reverse();

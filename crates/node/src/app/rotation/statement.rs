@@ -26,13 +26,6 @@ pub async fn run(
     if let Some(job) = jobs::repeated(context, &kind, key.as_deref(), notices).await? {
         return Ok(job.spec.kind.certificate().map(str::to_owned));
     }
-    // A second rotation would replace the CA that clients were just prepared for.
-    if let Some(other) = context.map().conflicting_job(&kind)
-        && matches!(other.spec.kind, JobKind::RotateCa { .. })
-    {
-        return Err(SqlError::in_use(format!("operation {} is rotating the CA already", other.id))
-            .hint(format!("WAIT OPERATION {} waits until it ends.", other.id)));
-    }
     jobs::await_turn(context, &kind, notices).await?;
     let statuses = check_nodes(context, &program, &kind).await?;
     let secret = match &rotation {
@@ -80,8 +73,9 @@ async fn next_ca(context: &dyn AdminContext, statuses: &NodeStatuses) -> Result<
         Vec::from_iter(statuses.iter().filter(|(_, status)| status.has_next_ca).map(|(node, _)| *node));
     if let Some(other) = prepared.first().filter(|_| !prepared.contains(&context.node())) {
         let name = context.map().name_of(*other);
-        return Err(SqlError::wrong_state(format!("{name} has prepared a new CA"))
-            .hint(format!("Run the statement at {name}.")));
+        return Err(SqlError::wrong_state(format!("{name} has prepared a new CA")).hint(format!(
+            "Run the statement at {name}, unless SHOW OPERATIONS lists a rotation that has just begun."
+        )));
     }
     if prepared.is_empty() && context.signers().await.is_empty() {
         return Err(SqlError::wrong_state("no node has the CA's key, so the CA is your own")
