@@ -106,13 +106,10 @@ pub async fn with_dependents(client: &Client, roles: &[String]) -> Result<Vec<St
 
 /// From the one row of `quorate.roles`, which is replicated with the roles themselves.
 pub async fn load<T: DeserializeOwned>(client: &Client) -> Result<Option<T>, SqlError> {
-    if !client
-        .query_one("SELECT to_regclass('quorate.roles') IS NOT NULL", &[])
-        .await
-        .map_err(from_driver)?
-        .try_get::<_, bool>(0)
-        .map_err(from_driver)?
-    {
+    // Unlike to_regclass, this query uses the snapshot in which the roles were read.
+    const TABLE: &str =
+        "SELECT FROM pg_class WHERE relname = 'roles' AND relnamespace = to_regnamespace('quorate')";
+    if client.query_opt(TABLE, &[]).await.map_err(from_driver)?.is_none() {
         return Ok(None);
     }
     let row = client.query_one("SELECT state FROM quorate.roles", &[]).await.map_err(from_driver)?;
