@@ -217,7 +217,7 @@ def database_of_an_earlier_major(scene: Scene) -> None:
 
 @feature(loads=True)
 def major_upgrade(scene: Scene) -> None:
-    line = f"upgrade-database demo.old --to 18 --pg-bin {scene.options.newest_pg_bin}"
+    line = f"upgrade-database demo.old --to 18 --pg-bin {scene.options.upgrade_pg_bin}"
     scene.quorate(f"{line} --prepare")
     sql(scene.url(OWNER, "old"), WRITE)
     scene.quorate(f"{line} --max-pause 60")

@@ -70,7 +70,7 @@ def main() -> None:
     parser.add_argument("--full", action="store_true", help="run all features, which needs the other options")
     parser.add_argument("--region", type=Path, help="the directory of a second demo")
     parser.add_argument("--source-port", type=int, help="the port of a plain PostgreSQL to import from")
-    for name in ("--source-log", "--pg-bin", "--newest-pg-bin"):
+    for name in ("--source-log", "--pg-bin", "--upgrade-pg-bin"):
         parser.add_argument(name, type=Path)
     options = parser.parse_args()
     names = [name for name, feature in FEATURES.items() if options.full or feature.is_quick]

@@ -5,6 +5,7 @@
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
+use quorate_integration::upgrade::client_programs_for;
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, driver, with_cluster};
 use std::time::Duration;
 use tokio::process::Command;
@@ -44,6 +45,7 @@ fn run_every_feature(major: Option<u32>) -> anyhow::Result<()> {
         newest.display(),
         binaries::postgres_major(17)?.display()
     );
+    let upgrade_programs = if major.is_some() { newest } else { client_programs_for(18)? };
     let options = ClusterOptions {
         nodes: 3,
         archive: true,
@@ -60,7 +62,7 @@ fn run_every_feature(major: Option<u32>) -> anyhow::Result<()> {
         command.arg("--full").arg("--region").arg(region.demo_dir());
         command.arg("--source-port").arg(source.port.to_string());
         command.arg("--source-log").arg(source.data("p.log"));
-        command.arg("--pg-bin").arg(pg_bin).arg("--newest-pg-bin").arg(newest);
+        command.arg("--pg-bin").arg(pg_bin).arg("--upgrade-pg-bin").arg(upgrade_programs);
         run(command).await?;
         region.stop().await
     });
