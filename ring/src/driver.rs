@@ -401,7 +401,13 @@ impl<D: Datagrams, M: RingMachine> Driver<D, M> {
         let snapshot =
             self.watch.snapshot(now, self.gossip.as_ref().map_or(&BTreeSet::new(), Gossip::members));
         metric::suspects(snapshot.suspects.len());
-        *self.shared.snapshot.lock() = snapshot;
+        let mut published = self.shared.snapshot.lock();
+        let has_other_suspects = !published.suspects.keys().eq(snapshot.suspects.keys());
+        *published = snapshot;
+        drop(published);
+        if has_other_suspects {
+            self.shared.suspect_changes.send_replace(());
+        }
     }
 
     fn leave(&mut self) {

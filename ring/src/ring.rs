@@ -18,7 +18,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Events queued for the daemon; of further ones, the driver keeps the latest about each node.
@@ -113,6 +113,11 @@ impl Ring {
     /// Whether enough credible reporters suspect the node.
     pub fn is_suspect(&self, node: NodeId) -> bool {
         self.shared.snapshot.lock().suspects.contains_key(&node)
+    }
+
+    /// Changes whenever [`Ring::is_suspect`] does for any node.
+    pub fn suspect_changes(&self) -> watch::Receiver<()> {
+        self.shared.suspect_changes.subscribe()
     }
 
     /// Replaces the other nodes of the ring. One without an address is watched, and sent nothing.

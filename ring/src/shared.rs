@@ -8,11 +8,13 @@ use quorate_model::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 #[derive(Default)]
 pub(crate) struct RingShared {
     pub snapshot: Mutex<Snapshot>,
+    /// Changes after a snapshot with other suspects was published.
+    pub suspect_changes: watch::Sender<()>,
     /// Asks the driver to renew leases now.
     pub renew: Notify,
     /// New nodes and addresses, which the driver takes at its next iteration.

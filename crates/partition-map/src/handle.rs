@@ -62,6 +62,7 @@ struct Inner {
     map: watch::Receiver<Arc<PartitionMap>>,
     applied: watch::Receiver<Option<LogId>>,
     leadership: watch::Receiver<Leadership>,
+    member_changes: watch::Receiver<()>,
     fault: watch::Receiver<Option<String>>,
     incarnation: u64,
     next_number: AtomicU64,
@@ -112,6 +113,7 @@ impl MapHandle {
             shown: PublishedMap::new(),
             acknowledged: Acknowledgements::default(),
             leadership: watch::Sender::default(),
+            member_changes: watch::Sender::default(),
             fault: watch::Sender::default(),
         };
         let opened = Store::open(place, node, supervisor.shown.clone())
@@ -135,6 +137,7 @@ impl MapHandle {
             map: supervisor.shown.map.subscribe(),
             applied: supervisor.shown.applied.subscribe(),
             leadership: supervisor.leadership.subscribe(),
+            member_changes: supervisor.member_changes.subscribe(),
             fault: supervisor.fault.subscribe(),
             incarnation,
             next_number: AtomicU64::new(0),
@@ -172,6 +175,11 @@ impl MapHandle {
         let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
         let voters: BTreeSet<_> = membership.iter().flat_map(|m| m.voter_ids()).map(NodeId).collect();
         if voters.is_empty() { self.0.stored_voters.clone() } else { voters }
+    }
+
+    /// Changes with Raft's voters and learners, and when Raft starts, which also changes [`MapHandle::last_known`].
+    pub fn member_changes(&self) -> watch::Receiver<()> {
+        self.0.member_changes.clone()
     }
 
     /// The nodes whose daemon answers within the deadline, whether it has read the map or not.

@@ -44,6 +44,7 @@ pub(crate) struct RaftSupervisor {
     pub(crate) shown: PublishedMap,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) leadership: watch::Sender<Leadership>,
+    pub(crate) member_changes: watch::Sender<()>,
     /// Why the store is unusable, if it is.
     pub(crate) fault: watch::Sender<Option<String>>,
 }
@@ -72,7 +73,8 @@ impl RaftSupervisor {
         log: LogStore,
         machine: MapStateMachine,
     ) -> BoxFuture<'static, Result<(RaftHandles, JoinSet<()>), StartError>> {
-        let RaftSupervisor { config, peers, leadership, shown, acknowledged, .. } = self.clone();
+        let RaftSupervisor { config, peers, leadership, member_changes, shown, acknowledged, .. } =
+            self.clone();
         Box::pin(async move {
             let raft_config = Arc::new(config.raft()?);
             let contact = Arc::new(LeaderContact::new(Instant::now()));
@@ -119,7 +121,8 @@ impl RaftSupervisor {
             spawn(Task::new("map.batch_proposals").woken_by("proposal"), batching.boxed());
             spawn(
                 Task::new("map.publish_leadership").woken_by("Raft state"),
-                observe(raft.metrics(), contact, leadership, config.clone(), log.clone()).boxed(),
+                observe(raft.metrics(), contact, leadership, member_changes, config.clone(), log.clone())
+                    .boxed(),
             );
             spawn(
                 Task::new("map.heartbeats").woken_by("leadership").woken_by("timer"),
@@ -181,6 +184,7 @@ impl RaftSupervisor {
             while is_recovering && recoveries.try_recv().is_ok() {}
             report_success();
             present.send_replace(Some(running.run.clone()));
+            self.member_changes.send_replace(());
             if self.fault.send_replace(None).is_some() {
                 tracing::info!(node = %self.config.node, "this node's copy of the map works again");
             }
@@ -400,21 +404,27 @@ async fn store_cluster_id(
     }
 }
 
-/// Publishes the leadership from Raft's metrics.
+/// Publishes the leadership and changes of members from Raft's metrics.
 async fn observe(
     mut metrics: watch::Receiver<Metrics>,
     contact: Arc<LeaderContact>,
     leader: watch::Sender<Leadership>,
+    member_changes: watch::Sender<()>,
     config: MapConfig,
     log: LogStore,
 ) {
     let node = config.node;
+    let mut membership_entry = None;
     loop {
         let run = begin_run();
         let (next, stopped) = {
             let (seen, limit) =
                 (metrics.borrow_and_update(), quorum_timeout(config.lease(), log.commit_time()));
             contact.record_metrics(&seen, limit, Instant::now());
+            if membership_entry != *seen.membership_config.log_id() {
+                membership_entry = *seen.membership_config.log_id();
+                member_changes.send_replace(());
+            }
             (leadership(&seen, limit), seen.running_state.is_err())
         };
         let next = if stopped { Leadership { term: next.term, ..Leadership::default() } } else { next };

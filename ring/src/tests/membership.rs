@@ -50,7 +50,9 @@ async fn a_lost_node_is_reported_by_both_neighbours_to_everybody_and_returns() {
 async fn rings_of_two_and_three_notice_too() {
     for size in [2, 3] {
         let mut bed = Bed::start(size).await;
+        let changes = bed.nodes[&1].ring.suspect_changes();
         bed.stop(2).await;
+        bed.wait("the signal", |_| changes.has_changed().unwrap()).await;
         bed.wait("the report", |bed| bed.nodes.values().all(|node| node.ring.is_suspect(NodeId(2)))).await;
         bed.restart(2).await;
         bed.wait("the return", |bed| bed.nodes.values().all(|node| node.state(2) == "alive")).await;
