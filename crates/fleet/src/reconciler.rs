@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const LOOK_EVERY_MS: u64 = 10_000;
 /// How often they are asked while steps wait and the map does not change.
 const RETRY_EVERY_MS: u64 = 1_000;
+/// The shortest interval of rounds at rest, and how precisely the end of a restart is dated.
+const GRAIN_MS: u64 = 500;
 /// The use of processors is averaged over about this long, so that a burst moves nothing.
 const SMOOTHING_MS: f64 = 600_000.0;
 /// A switchover, a move, and one repetition of each run without a pause.
@@ -41,6 +43,14 @@ fn has_work(map: &PartitionMap) -> bool {
     !(map.roster.leaving.is_empty() && map.fleet.plan.is_empty()) || map.fleet.drains.keys().any(is_draining)
 }
 
+fn is_restarting(map: &PartitionMap) -> bool {
+    map.fleet.drains.values().any(|drain| drain.goal == quorate_model::DrainGoal::Restart)
+}
+
+fn interval_ms(map: &PartitionMap) -> u64 {
+    if has_work(map) { RETRY_EVERY_MS } else { LOOK_EVERY_MS.min(quiet_ms(&FleetSettings::of(map))) }
+}
+
 fn running(map: &PartitionMap) -> usize {
     map.operations.values().filter(|operation| !operation.state.is_over()).count()
 }
@@ -52,16 +62,17 @@ fn mark(map: &PartitionMap) -> (u64, usize, usize) {
 impl FleetReconciler {
     /// Notes the nodes that are up, and tells whether it is time for a round.
     pub fn is_due(&mut self, map: &PartitionMap, nodes: BTreeSet<NodeId>, elapsed_ms: u64) -> bool {
-        let is_restarting =
-            map.fleet.drains.values().any(|drain| drain.goal == quorate_model::DrainGoal::Restart);
-        if nodes != self.nodes || is_restarting {
+        if nodes != self.nodes || is_restarting(map) {
             (self.nodes, self.stirred_ms) = (nodes, elapsed_ms);
         }
         let waited_ms = elapsed_ms - self.looked_ms;
-        match has_work(map) {
-            true => waited_ms >= RETRY_EVERY_MS || mark(map) != self.looked_at,
-            false => waited_ms >= LOOK_EVERY_MS.min(quiet_ms(&FleetSettings::of(map))),
-        }
+        waited_ms >= interval_ms(map) || (has_work(map) && mark(map) != self.looked_at)
+    }
+
+    /// When to call [`is_due`](Self::is_due) again, if the map and the nodes that are up stay the same.
+    pub fn next_check_ms(&self, map: &PartitionMap, elapsed_ms: u64) -> u64 {
+        let round_ms = self.looked_ms + interval_ms(map).max(GRAIN_MS);
+        if is_restarting(map) { round_ms.min(elapsed_ms + GRAIN_MS) } else { round_ms }
     }
 
     /// The commands to propose, each with a line for the log. There are none while the fleet is at rest.
@@ -146,5 +157,21 @@ fn log_line(map: &PartitionMap, command: &Command) -> String {
             format!("{} leaves a node that is being removed", name(database))
         }
         _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_check_is_when_a_round_becomes_due() {
+        let mut map = PartitionMap::default();
+        let mut reconciler = FleetReconciler::default();
+        let check_ms = reconciler.next_check_ms(&map, 0);
+        assert!(!reconciler.is_due(&map, BTreeSet::new(), check_ms - 1));
+        assert!(reconciler.is_due(&map, BTreeSet::new(), check_ms));
+        map.roster.leaving.insert(NodeId(1));
+        assert_eq!(reconciler.next_check_ms(&map, 0), RETRY_EVERY_MS);
     }
 }

@@ -13,10 +13,10 @@ use quorate_tasks::{begin_run, report_failure};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
-/// The pause between checks of the membership.
+/// Checks of the membership are a multiple of this apart, so that a burst of changes causes one.
 const MEMBERS_PAUSE: Duration = Duration::from_millis(250);
 /// A change of voters takes two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,27 +29,31 @@ const NEARLY_CURRENT: u64 = 100;
 /// Removal requests of nodes that lost their state: the incarnation to rejoin with, and whether the removal
 /// is done. A node that loses its state again must be removed again.
 #[derive(Clone, Default)]
-pub(crate) struct RemovalRequests(Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>);
+pub(crate) struct RemovalRequests {
+    requests: Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>,
+    added: Arc<Notify>,
+}
 
 impl RemovalRequests {
     /// Returns true if the node has been removed, and otherwise queues the removal.
     pub(crate) fn request(&self, node: NodeId, incarnation: u64) -> bool {
-        let mut all = self.0.lock();
+        let mut all = self.requests.lock();
         if all.get(&node) == Some(&(incarnation, true)) {
             all.remove(&node);
             return true;
         }
         all.insert(node, (incarnation, false));
+        self.added.notify_one();
         false
     }
 
     /// Called when this node does not lead. Nodes repeat their requests to the next leader.
     fn forget(&self) {
-        self.0.lock().clear();
+        self.requests.lock().clear();
     }
 
     fn next(&self) -> Option<(NodeId, u64)> {
-        self.0
+        self.requests
             .lock()
             .iter()
             .find(|(_, (_, is_out))| !is_out)
@@ -57,7 +61,7 @@ impl RemovalRequests {
     }
 
     fn done(&self, node: NodeId, incarnation: u64) {
-        if let Some(asked) = self.0.lock().get_mut(&node).filter(|asked| asked.0 == incarnation) {
+        if let Some(asked) = self.requests.lock().get_mut(&node).filter(|asked| asked.0 == incarnation) {
             asked.1 = true;
         }
     }
@@ -81,72 +85,94 @@ pub(crate) struct MembershipManager {
 impl MembershipManager {
     pub(crate) async fn run(self) {
         let mut leads_since = None;
+        let mut metrics = self.raft.metrics();
+        let mut map = self.map.clone();
+        let mut nodes = self.peers.node_changes();
+        let mut checked = Instant::now();
         loop {
-            sleep(MEMBERS_PAUSE).await;
-            let _run = begin_run();
-            let seen = {
-                let metrics = self.raft.metrics();
-                let seen = metrics.borrow();
-                if seen.running_state.is_err() {
-                    return;
-                }
-                seen.clone()
-            };
-            if seen.current_leader != Some(self.node.0) || seen.membership_config.log_id().is_none() {
+            let into_pause = checked.elapsed().as_nanos() % MEMBERS_PAUSE.as_nanos();
+            sleep(MEMBERS_PAUSE - Duration::from_nanos(into_pause as u64)).await;
+            let run = begin_run();
+            map.mark_unchanged();
+            nodes.mark_unchanged();
+            let seen = metrics.borrow().clone();
+            if seen.running_state.is_err() {
+                return;
+            }
+            let leads = seen.current_leader == Some(self.node.0) && seen.membership_config.log_id().is_some();
+            let mut settled_for = Duration::ZERO;
+            if leads {
+                let since = *leads_since.get_or_insert_with(Instant::now);
+                settled_for = self.step(&seen, since).await;
+            } else {
                 leads_since = None;
                 self.removals.forget();
-                continue;
             }
-            let now = Instant::now();
-            let since = *leads_since.get_or_insert(now);
-            let membership = seen.membership_config.membership();
-            if let Some((node, incarnation)) = self.removals.next() {
-                if self.remove(node, &seen).await {
-                    self.removals.done(node, incarnation);
-                }
-                continue;
-            }
-            if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
-                // This keeps the node from voting meanwhile. It is removed even if it does not understand the
-                // request.
-                let _ = self.peers.ask(node, OrderRejoin, NOTIFY_TIMEOUT).await;
-                self.remove(node, &seen).await;
-                continue;
-            }
-            let map = self.map.borrow().clone();
-            let is_up =
-                |node: NodeId| node == self.node || self.replies.silence(node.0, since, now) < DOWN_AFTER;
-            // A database may have been dropped since the removal began.
-            let may_leave = |node: NodeId| map.is_vacated(node) && map.dropped_at_risk(node, is_up).is_none();
-            let is_out = |node: &NodeId| map.roster.removed.contains(node) || may_leave(*node);
-            let known = self.peers.nodes().into_iter().chain(map.nodes.keys().copied());
-            let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
-            let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
-            let learner_out = membership.learner_ids().map(NodeId).find(is_out);
-            let vacated = |node: &&NodeId| may_leave(**node) && membership.get_node(&node.0).is_none();
-            if let Some(learner) = missing {
-                self.add(learner).await;
-            } else if self.needs_cluster_id() {
-                self.assign_cluster_id().await;
-            } else if membership.get_joint_config().len() > 1 {
-                // Complete the joint change of a previous leader first.
-                let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
-                self.change(ChangeMembers::ReplaceAllVoters(last), true, "completed a change of voters")
-                    .await;
-            } else if let Some(node) = learner_out {
-                let message = format!("{node} no longer receives the partition map");
-                self.change(ChangeMembers::RemoveNodes([node.0].into()), false, &message).await;
-                self.acknowledged.forget(node);
-            } else if let Some(&node) = map.roster.leaving.iter().find(vacated) {
-                self.end_removal(node, &seen).await;
-            } else if let Some(change) = voters::next(
-                &self.members(&seen, since, now),
-                self.wanted_voters(nodes.iter().filter(|node| !map.is_leaving(**node)).count()),
-                self.replace_after,
-            ) {
-                self.change_voters(change).await;
+            drop(run);
+            checked = Instant::now();
+            tokio::select! {
+                biased;
+                () = until_group_changes(&mut metrics, &seen) => {}
+                () = self.removals.added.notified() => {}
+                () = self.acknowledged.found_rollback.notified() => {}
+                Ok(()) = map.changed(), if leads => {}
+                Ok(()) = nodes.changed(), if leads => {}
+                () = sleep(settled_for), if leads => {}
             }
         }
+    }
+
+    /// Makes the next change, if any. Returns for how long neither time nor the nodes' replies can call for another.
+    async fn step(&self, seen: &Metrics, since: Instant) -> Duration {
+        let now = Instant::now();
+        let membership = seen.membership_config.membership();
+        if let Some((node, incarnation)) = self.removals.next() {
+            if self.remove(node, seen).await {
+                self.removals.done(node, incarnation);
+            }
+            return Duration::ZERO;
+        }
+        if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
+            // This keeps the node from voting meanwhile. It is removed even if it does not understand the
+            // request.
+            let _ = self.peers.ask(node, OrderRejoin, NOTIFY_TIMEOUT).await;
+            self.remove(node, seen).await;
+            return Duration::ZERO;
+        }
+        let map = self.map.borrow().clone();
+        let is_up = |node: NodeId| node == self.node || self.replies.silence(node.0, since, now) < DOWN_AFTER;
+        // A database may have been dropped since the removal began.
+        let may_leave = |node: NodeId| map.is_vacated(node) && map.dropped_at_risk(node, is_up).is_none();
+        let is_out = |node: &NodeId| map.roster.removed.contains(node) || may_leave(*node);
+        let known = self.peers.nodes().into_iter().chain(map.nodes.keys().copied());
+        let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
+        let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
+        let learner_out = membership.learner_ids().map(NodeId).find(is_out);
+        let vacated = |node: &&NodeId| may_leave(**node) && membership.get_node(&node.0).is_none();
+        if let Some(learner) = missing {
+            self.add(learner).await;
+        } else if self.needs_cluster_id() {
+            self.assign_cluster_id().await;
+        } else if membership.get_joint_config().len() > 1 {
+            // Complete the joint change of a previous leader first.
+            let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
+            self.change(ChangeMembers::ReplaceAllVoters(last), true, "completed a change of voters").await;
+        } else if let Some(node) = learner_out {
+            let message = format!("{node} no longer receives the partition map");
+            self.change(ChangeMembers::RemoveNodes([node.0].into()), false, &message).await;
+            self.acknowledged.forget(node);
+        } else if let Some(&node) = map.roster.leaving.iter().find(vacated) {
+            self.end_removal(node, seen).await;
+        } else {
+            let members = self.members(seen, since, now);
+            let wanted = self.wanted_voters(nodes.iter().filter(|node| !map.is_leaving(**node)).count());
+            if let Some(change) = voters::next(&members, wanted, self.replace_after) {
+                self.change_voters(change).await;
+            } else if map.roster.leaving.is_empty() {
+                return voters::settled_for(&members, wanted, self.replace_after);
+            }
+        }
+        Duration::ZERO
     }
 
     /// The configured number, until the cluster has other nodes than the configured ones.
@@ -283,6 +309,12 @@ impl MembershipManager {
         }
         false
     }
+}
+
+/// Waits for another leader, vote or membership than in `seen`, or for the end of Raft.
+async fn until_group_changes(metrics: &mut watch::Receiver<Metrics>, seen: &Metrics) {
+    let group = |of: &Metrics| (of.current_leader, of.vote, *of.membership_config.log_id());
+    let _ = metrics.wait_for(|now| now.running_state.is_err() || group(now) != group(seen)).await;
 }
 
 #[cfg(test)]

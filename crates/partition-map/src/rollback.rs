@@ -9,6 +9,7 @@ use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// The incarnation that marks a store as outdated: lower than any that a peer has recorded.
 pub(crate) const OUTDATED_INCARNATION: u64 = 0;
@@ -56,33 +57,42 @@ struct Follower {
 
 /// What each node has acknowledged to this one since the daemon started.
 #[derive(Clone, Default)]
-pub(crate) struct Acknowledgements(Arc<Mutex<BTreeMap<NodeId, Follower>>>);
+pub(crate) struct Acknowledgements {
+    followers: Arc<Mutex<BTreeMap<NodeId, Follower>>>,
+    pub(crate) found_rollback: Arc<Notify>,
+}
 
 impl Acknowledgements {
     pub(crate) fn of(&self, node: NodeId) -> DurableMark {
-        self.0.lock().get(&node).copied().unwrap_or_default().acknowledged
+        self.followers.lock().get(&node).copied().unwrap_or_default().acknowledged
     }
 
     pub(crate) fn record(&self, node: NodeId, mark: DurableMark) {
-        let mut all = self.0.lock();
+        let mut all = self.followers.lock();
         let follower = all.entry(node).or_default();
         follower.acknowledged = follower.acknowledged.max(mark);
     }
 
     pub(crate) fn mark_rolled_back(&self, node: NodeId, leader: LeaderId) {
         // A late reply of a node that was removed since has no entry.
-        if let Some(follower) = self.0.lock().get_mut(&node) {
+        if let Some(follower) = self.followers.lock().get_mut(&node) {
             follower.rolled_back = Some(leader);
+            self.found_rollback.notify_one();
         }
     }
 
     /// The nodes that this leader must not count until it has removed them from the group.
     pub(crate) fn rolled_back(&self, leader: LeaderId) -> Vec<NodeId> {
-        self.0.lock().iter().filter(|(_, f)| f.rolled_back == Some(leader)).map(|(node, _)| *node).collect()
+        self.followers
+            .lock()
+            .iter()
+            .filter(|(_, f)| f.rolled_back == Some(leader))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// The node was removed from the group, so nothing depends on its acknowledgements any more.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.0.lock().remove(&node);
+        self.followers.lock().remove(&node);
     }
 }

@@ -149,7 +149,14 @@ impl RaftSupervisor {
                 configured: (config.nodes.len(), config.voters.len()),
                 replace_after: config.replace_after,
             };
-            spawn(Task::new("map.membership").woken_by("timer"), manager.run().boxed());
+            spawn(
+                Task::new("map.membership")
+                    .woken_by("Raft state")
+                    .woken_by("map")
+                    .woken_by("nodes")
+                    .woken_by("deadline"),
+                manager.run().boxed(),
+            );
             tasks.spawn(once(
                 "map.store_cluster_id",
                 store_cluster_id(shown.map.subscribe(), log, peers.clone()),

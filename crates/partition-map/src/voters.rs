@@ -66,6 +66,18 @@ pub(crate) fn next(members: &[RaftMember], wanted: usize, replace_after: Duratio
     }
 }
 
+/// For how long [`next`] finds no change, whichever members answer, fall silent or catch up meanwhile.
+pub(crate) fn settled_for(members: &[RaftMember], wanted: usize, replace_after: Duration) -> Duration {
+    let as_healthy =
+        |member: &RaftMember| RaftMember { silent: Duration::ZERO, is_current: true, ..member.clone() };
+    let healthy = Vec::from_iter(members.iter().map(as_healthy));
+    if next(&healthy, wanted, replace_after).is_some() {
+        return Duration::ZERO;
+    }
+    let longest_silence = members.iter().filter(|m| m.votes).map(|m| m.silent).max();
+    replace_after.saturating_sub(longest_silence.unwrap_or_default())
+}
+
 /// Moves a vote from the fullest fault domain to the emptiest. Machines often join rack by rack, and the loss of one rack
 /// must not take the majority.
 fn spread<'a>(voters: &[&RaftMember], fit: impl Iterator<Item = &'a RaftMember>) -> Option<VoterChange> {
@@ -155,5 +167,24 @@ mod tests {
         let members = [member(1, "a", true, 0), member(2, "b", true, 0), member(3, "c", false, 0)];
         assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Add(NodeId(3))));
         assert_eq!(next(&members, 2, AFTER), None);
+    }
+
+    #[test]
+    fn voters_are_settled_until_one_may_be_lost_unless_a_learner_is_awaited() {
+        let group = |voters: u64| {
+            Vec::from_iter((1..=3).map(|id| RaftMember {
+                node: NodeId(id),
+                fault_domain: id.to_string(),
+                votes: id <= voters,
+                silent: Duration::from_secs(id),
+                is_current: false,
+                leaves: false,
+            }))
+        };
+        let replace_after = Duration::from_secs(10);
+        assert_eq!(settled_for(&group(3), 3, replace_after), Duration::from_secs(7));
+        assert_eq!(settled_for(&group(3), 3, Duration::from_secs(2)), Duration::ZERO);
+        assert_eq!(next(&group(2), 3, replace_after), None);
+        assert_eq!(settled_for(&group(2), 3, replace_after), Duration::ZERO);
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 
 /// Calls between nodes. A call ends within its deadline. After `Unreachable` or `Timeout` it may have been
 /// executed, or may still be. Streams use [`Peers`] directly, which avoids dynamic dispatch.
@@ -15,6 +15,10 @@ pub trait PeerNetwork: Send + Sync + 'static {
     fn me(&self) -> NodeId;
     /// Every node whose address is known.
     fn nodes(&self) -> Vec<NodeId>;
+    /// Changes with [`PeerNetwork::nodes`]. The default, a closed channel, is for a network whose nodes are fixed.
+    fn node_changes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
     /// Calls a node, which may be this one.
     async fn call(
         &self,
@@ -39,6 +43,10 @@ impl PeerNetwork for Peers {
 
     fn nodes(&self) -> Vec<NodeId> {
         Peers::nodes(self)
+    }
+
+    fn node_changes(&self) -> watch::Receiver<()> {
+        self.node_changes.subscribe()
     }
 
     async fn call(

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +33,8 @@ const LOST_QUEUE: usize = 256;
 pub struct Peers {
     context: Arc<LinkContext>,
     links: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
+    /// Changes with the keys of `links`.
+    pub(crate) node_changes: watch::Sender<()>,
     stream_pool: StreamPool,
     handlers: Mutex<BTreeMap<Service, Arc<dyn Handler>>>,
     stream_handlers: Mutex<BTreeMap<StreamKind, Arc<dyn StreamHandler>>>,
@@ -61,6 +63,7 @@ impl Peers {
         Arc::new(Peers {
             context: Arc::new(LinkContext { identity, runtime: Handle::current(), streams, lost }),
             links: Mutex::new(slots),
+            node_changes: watch::Sender::default(),
             stream_pool: StreamPool::default(),
             handlers: Mutex::default(),
             stream_handlers: Mutex::default(),
@@ -90,7 +93,10 @@ impl Peers {
         match slots.get(&node) {
             Some(slot) if slot.address() == address => return,
             Some(slot) => slot.set_address(address),
-            None => drop(slots.insert(node, PeerLink::new(node, address))),
+            None => {
+                slots.insert(node, PeerLink::new(node, address));
+                self.node_changes.send_replace(());
+            }
         }
         drop(slots);
         self.stream_pool.retire(node);
@@ -99,7 +105,9 @@ impl Peers {
     /// Forgets a node, closes its connections and refuses it from now on.
     pub fn shut_out(&self, node: NodeId) {
         self.removal_of(node).cancel();
-        self.links.lock().remove(&node);
+        if self.links.lock().remove(&node).is_some() {
+            self.node_changes.send_replace(());
+        }
         self.stream_pool.retire(node);
     }
 

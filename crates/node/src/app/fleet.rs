@@ -7,6 +7,7 @@ use crate::admin::AdminContext;
 use crate::admin::fleet::observe;
 use quorate_clock::unix_ms;
 use quorate_fleet::FleetReconciler;
+use quorate_model::PartitionMap;
 use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, run_blocking};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,12 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// A round looks at every database, so it pauses for a millisecond more for this many.
 const DATABASES_PER_MS: u64 = 30;
 
-/// The ring does not announce which nodes are up, so the leader looks this often.
-const RING_INTERVAL: Duration = Duration::from_millis(500);
-
 pub(super) fn task(service: Arc<AdminService>, stop: &CancellationToken) -> TaskFuture {
     let started = Instant::now();
     Task::new("fleet.reconcile")
         .on_change("map", service.map.watch())
         .on_change("leadership", service.map.leadership())
+        .on_change("suspects", service.ring.suspect_changes())
         .woken_by("timer")
         .min_pause(INTERVAL)
         .until(stop)
@@ -45,7 +44,7 @@ async fn round(service: &AdminService, reconciler: &mut FleetReconciler, started
     if !service.map.leadership().borrow().is_me
         || !reconciler.is_due(&map, service.usable_nodes(), elapsed_ms)
     {
-        return Ok(NextRun::Within(RING_INTERVAL));
+        return Ok(next_check(reconciler, &service.map(), started));
     }
     let seen = observe(service, &map).await;
     let mut planner = std::mem::take(reconciler);
@@ -57,7 +56,7 @@ async fn round(service: &AdminService, reconciler: &mut FleetReconciler, started
     let (planner, commands) = planning.await;
     *reconciler = planner;
     if commands.is_empty() {
-        return Ok(NextRun::Within(RING_INTERVAL));
+        return Ok(next_check(reconciler, &service.map(), started));
     }
     for (what, _) in &commands {
         tracing::info!("{what}");
@@ -69,4 +68,11 @@ async fn round(service: &AdminService, reconciler: &mut FleetReconciler, started
         return error.retry_within(INTERVAL);
     }
     Ok(NextRun::Within(INTERVAL))
+}
+
+/// A round also samples the nodes' load, so one is due even if nothing changes here.
+fn next_check(reconciler: &FleetReconciler, map: &PartitionMap, started: Instant) -> NextRun {
+    let elapsed_ms = started.elapsed().as_millis() as u64;
+    let left_ms = reconciler.next_check_ms(map, elapsed_ms).saturating_sub(elapsed_ms);
+    NextRun::Within(Duration::from_millis(left_ms))
 }

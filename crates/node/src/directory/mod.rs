@@ -17,6 +17,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use stored::StoredMembers;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub struct Directory {
@@ -26,6 +27,7 @@ pub struct Directory {
     file: BTreeMap<NodeId, NodeAddress>,
     peers: Arc<Peers>,
     state: Mutex<DirectoryState>,
+    changes: watch::Sender<()>,
     /// Cancelled when this node learns that it was removed from the cluster.
     pub removed: CancellationToken,
 }
@@ -34,6 +36,8 @@ pub struct Directory {
 struct DirectoryState {
     stored: StoredMembers,
     map: Arc<PartitionMap>,
+    /// What `changes` last announced.
+    announced: (StoredMembers, BTreeMap<NodeId, NodeAddress>),
     ring: Option<Ring>,
     /// What the ring was last told.
     in_ring: BTreeMap<NodeId, Option<SocketAddr>>,
@@ -55,6 +59,7 @@ impl Directory {
                 .collect(),
             peers,
             state: Mutex::default(),
+            changes: watch::Sender::default(),
             removed: CancellationToken::new(),
         };
         directory.change(|state| state.stored.cluster_name.clone_from(&config.cluster_name));
@@ -83,6 +88,11 @@ impl Directory {
 
     pub fn merge(&self, book: AddressBook) {
         self.change(|state| state.stored.book.merge(book));
+    }
+
+    /// Changes with [`Directory::stored`] and [`Directory::addresses`].
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     pub fn stored(&self) -> StoredMembers {
@@ -131,6 +141,16 @@ impl Directory {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         change(state);
+        self.pass_on(state);
+        let now = (state.stored.clone(), state.stored.book.addresses(&self.file, &state.map));
+        if now != state.announced {
+            state.announced = now;
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Tells the transport and the ring.
+    fn pass_on(&self, state: &mut DirectoryState) {
         let StoredMembers { book, resolved, .. } = &mut state.stored;
         if book.removed.contains(&self.me) {
             return self.removed.cancel();

@@ -9,7 +9,7 @@ use quorate_clock::unix_ms;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_proxy::ClientTls;
-use quorate_tasks::{Backoff, NextRun, Task, TaskResult, waiting};
+use quorate_tasks::{Backoff, NextRun, Task, TaskResult};
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
 use quorate_transport::certificate::CertificateFacts;
 use quorate_transport::files::Secrecy;
@@ -19,15 +19,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A cluster whose authority is the operator's has no key to find.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// The map does not announce a change of its voters.
-const POLL: Duration = Duration::from_millis(250);
-const SEARCH_BACKOFF: Backoff = Backoff::new(POLL, LONGEST_PAUSE);
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), LONGEST_PAUSE);
 /// A certificate that cannot be renewed is warned of this long before its end.
 const WARN_BEFORE_S: u64 = 30 * 24 * 3600;
 /// With fewer voters, every node holds the authority's key.
@@ -78,9 +76,10 @@ impl CertificateKeeper {
     /// Whoever else reloads the node's certificate must notify `loaded`.
     pub fn start(self, loaded: Arc<Notify>, stop: &CancellationToken) {
         let keeper = Arc::new(self);
-        let task =
-            |name, period| Task::new(name).every(period).backoff(Backoff::new(period, period)).until(stop);
-        task("membership.renew_certificate", TICK)
+        Task::new("membership.renew_certificate")
+            .every(TICK)
+            .backoff(Backoff::new(TICK, TICK))
+            .until(stop)
             .repeat(
                 (keeper.clone(), loaded.clone(), Instant::now(), None),
                 |(keeper, loaded, next_attempt, error)| {
@@ -88,10 +87,18 @@ impl CertificateKeeper {
                 },
             )
             .spawn();
-        task("membership.hold_ca_key", POLL)
-            .repeat((keeper.clone(), BTreeSet::new(), SEARCH_BACKOFF), |(keeper, holders, backoff)| {
-                Box::pin(keeper.keep_authority_key(holders, backoff))
-            })
+        Task::new("membership.hold_ca_key")
+            .on_change("Raft members", keeper.map.member_changes())
+            .on_change("addresses", keeper.link.directory.changes())
+            .woken_by("timer")
+            .backoff(SEARCH_BACKOFF)
+            .until(stop)
+            .repeat(
+                (keeper.clone(), BTreeSet::new(), SEARCH_BACKOFF, Instant::now()),
+                |(keeper, holders, backoff, next_check)| {
+                    Box::pin(keeper.keep_authority_key(holders, backoff, next_check))
+                },
+            )
             .spawn();
         if let Some(tls) = keeper.client_tls.clone().filter(|_| keeper.needs_client_pair) {
             Task::new("membership.sign_client_pair")
@@ -217,18 +224,24 @@ impl CertificateKeeper {
         Some(self.link.first_reply(&key_holders(&self.link, &self.map), &request).await? + &key.pem())
     }
 
-    async fn keep_authority_key(&self, holders: &mut BTreeSet<NodeId>, backoff: &mut Backoff) -> TaskResult {
-        let change = async {
-            while key_holders(&self.link, &self.map) == *holders {
-                sleep(POLL).await;
-            }
-        };
-        if waiting("other voters", timeout(backoff.next_delay(), change)).await.is_ok() {
-            *holders = key_holders(&self.link, &self.map);
+    /// Neither the key's file nor the other nodes announce changes, so the check is repeated at growing intervals.
+    async fn keep_authority_key(
+        &self,
+        holders: &mut BTreeSet<NodeId>,
+        backoff: &mut Backoff,
+        next_check: &mut Instant,
+    ) -> TaskResult {
+        let current = key_holders(&self.link, &self.map);
+        if current != *holders {
+            *holders = current;
+            *next_check = Instant::now();
             backoff.reset();
         }
-        self.move_authority_key(holders).await.context("the authority's key could not be passed on")?;
-        Ok(NextRun::Within(Duration::ZERO))
+        if Instant::now() >= *next_check {
+            self.move_authority_key(holders).await.context("the authority's key could not be passed on")?;
+            *next_check = Instant::now() + backoff.next_delay();
+        }
+        Ok(NextRun::Within(next_check.saturating_duration_since(Instant::now())))
     }
 
     async fn move_authority_key(&self, holders: &BTreeSet<NodeId>) -> anyhow::Result<()> {

@@ -14,7 +14,6 @@ use quorate_tasks::{Backoff, NextRun, Task, TaskResult, run_blocking, spawn_once
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,26 +52,39 @@ type GreetingOutcome = anyhow::Result<(NodeId, u64)>;
 struct GreetingState {
     contacts: BTreeMap<String, Contact>,
     greetings: FuturesUnordered<BoxFuture<'static, (GreetingOutcome, String)>>,
-    members: watch::Sender<StoredMembers>,
 }
 
 impl Greeter {
     pub fn start(self, stop: &CancellationToken) {
         let state = GreetingState::default();
-        let members = state.members.subscribe();
+        let directory = self.link.directory.clone();
+        directory.follow(self.map.last_known());
+        Task::new("membership.follow_map")
+            .on_change("map", self.map.watch())
+            .on_change("Raft members", self.map.member_changes())
+            .min_pause(TICK)
+            .until(stop)
+            .repeat((directory.clone(), self.map.clone()), |(directory, map)| {
+                Box::pin(async move {
+                    directory.follow(map.last_known());
+                    Ok(NextRun::OnTrigger)
+                })
+            })
+            .spawn();
         // The greetings must go on while the disk hangs, so another task writes.
         Task::new("membership.store_addresses")
-            .on_change("addresses", members.clone())
+            .on_change("addresses", directory.changes())
             .min_pause(TICK)
             .backoff(Backoff::new(TICK, STORE_PAUSE))
             .until(stop)
-            .repeat((members, self.data_dir.clone()), |(members, data_dir)| {
-                let now = members.borrow().clone();
-                Box::pin(store(now, data_dir.clone()))
+            .repeat((directory.clone(), self.data_dir.clone()), |(directory, data_dir)| {
+                Box::pin(store(directory.stored(), data_dir.clone()))
             })
             .spawn();
         Task::new("membership.greet")
-            .every(TICK)
+            .on_change("addresses", directory.changes())
+            .on_change("suspects", self.ring.suspect_changes())
+            .woken_by("next greeting")
             .woken_by("answer")
             .until(stop)
             .repeat((self, state), |(greeter, state)| Box::pin(greeter.greet_due(state)))
@@ -85,23 +97,25 @@ impl Greeter {
     }
 
     async fn greet_due(&self, state: &mut GreetingState) -> TaskResult {
-        let GreetingState { contacts, greetings, members } = state;
-        self.link.directory.follow(self.map.last_known());
-        members.send_if_modified(|known| std::mem::replace(known, self.link.directory.stored()) != *known);
+        let GreetingState { contacts, greetings } = state;
         let intervals = self.intervals(contacts);
         contacts.retain(|address, contact| contact.in_flight || intervals.contains_key(address));
+        let mut waits = Vec::new();
         for (address, interval) in intervals {
             let contact = contacts.entry(address.clone()).or_default();
-            let is_due = !contact.in_flight && contact.ended.is_none_or(|at| at.elapsed() >= interval);
+            let wait = contact.ended.map_or(Duration::ZERO, |at| interval.saturating_sub(at.elapsed()));
+            waits.push(wait);
+            let is_due = !contact.in_flight && wait.is_zero();
             if is_due && greetings.len() < GREETINGS_AT_ONCE {
                 contact.in_flight = true;
                 greetings.push(self.begin_greeting(address));
             }
         }
+        let next_greeting = waits.into_iter().min().map_or(NextRun::OnTrigger, NextRun::Within);
         let (outcome, address) =
             match waiting("an answer", tokio::time::timeout(TICK, greetings.next())).await {
                 Ok(Some(ended)) => ended,
-                Ok(None) => return Ok(NextRun::OnTrigger),
+                Ok(None) => return Ok(next_greeting),
                 Err(_) => return Ok(NextRun::Within(Duration::ZERO)),
             };
         let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
@@ -163,10 +177,7 @@ impl Greeter {
 }
 
 async fn store(members: StoredMembers, data_dir: PathBuf) -> TaskResult {
-    // The first run may precede the greeter's, and must not erase what is stored.
-    if members != StoredMembers::default() {
-        run_blocking(move || members.store(&data_dir)).await?;
-    }
+    run_blocking(move || members.store(&data_dir)).await?;
     Ok(NextRun::OnTrigger)
 }
 
