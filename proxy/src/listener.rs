@@ -182,32 +182,27 @@ pub fn spawn_background_tasks(shared: &Arc<ProxyContext>) {
     Task::new("proxy.follow_primaries").woken_by("map").critical_until_done(following).spawn();
     let map = shared.map.clone();
     shared.door.failure_reporter(move || Arc::clone(&map.borrow())).spawn();
-    spawn_periodic(
-        Task::new("proxy.average_traffic"),
-        Duration::from_secs(TRAFFIC_PERIOD_S),
-        shared,
-        |shared, map| {
-            shared.traffic.end_period(|database| map.databases.get(&database).is_some());
-        },
-    );
-    spawn_periodic(Task::new("proxy.sweep_pools"), SWEEP_EVERY, shared, |shared, map| {
-        shared.pools.sweep(map);
-    });
-}
-
-fn spawn_periodic(
-    task: Task,
-    period: Duration,
-    shared: &Arc<ProxyContext>,
-    run: fn(&ProxyContext, &PartitionMap),
-) {
-    task.first_run_after(period)
-        .every(period)
-        .repeat(Arc::clone(shared), move |shared| {
+    let traffic_period = Duration::from_secs(TRAFFIC_PERIOD_S);
+    Task::new("proxy.average_traffic")
+        .first_run_after(traffic_period)
+        .every(traffic_period)
+        .repeat(Arc::clone(shared), |shared| {
             Box::pin(async move {
                 let map = Arc::clone(&shared.map.borrow());
-                run(shared, &map);
+                shared.traffic.end_period(|database| map.databases.get(&database).is_some());
                 Ok(NextRun::OnTrigger)
+            })
+        })
+        .spawn();
+    Task::new("proxy.sweep_pools")
+        .on_change("map", shared.map.clone())
+        .on_notify("pool in use", Arc::clone(&shared.pools.first_use))
+        .min_pause(SWEEP_EVERY)
+        .repeat(Arc::clone(shared), |shared| {
+            Box::pin(async move {
+                let map = Arc::clone(&shared.map.borrow());
+                shared.pools.sweep(&map);
+                Ok(if shared.pools.is_unused() { NextRun::OnTrigger } else { NextRun::Within(SWEEP_EVERY) })
             })
         })
         .spawn();

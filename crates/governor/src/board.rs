@@ -60,6 +60,8 @@ pub struct Board {
     pub gates: Arc<Gates>,
     /// Changes with the attention or the condition.
     pub ruling_changes: watch::Sender<()>,
+    /// Notified by each ruling that has a verdict about the disk's space.
+    pub(crate) space_verdict: Arc<Notify>,
     state: Mutex<State>,
 }
 
@@ -92,6 +94,7 @@ impl Board {
             millicores,
             gates: Arc::clone(gates),
             ruling_changes: watch::Sender::default(),
+            space_verdict: Arc::default(),
             state: Mutex::default(),
         }
     }
@@ -159,6 +162,9 @@ impl Board {
                 entry.of_cycles = verdicts
                     .map(|(_, verdict)| Verdict { node: state.node_name.clone(), ..verdict.clone() })
                     .collect();
+            }
+            if ruling.verdicts.iter().any(|(_, verdict)| verdict.resource == Resource::DataSpace) {
+                self.space_verdict.notify_one();
             }
             if state.attention != ruling.attention || state.condition != ruling.condition {
                 self.ruling_changes.send_replace(());

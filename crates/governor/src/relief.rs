@@ -36,7 +36,8 @@ pub fn start(
         })
         .spawn();
     Task::new("governor.move_primaries")
-        .every(Duration::from_secs(board.config.cycle_s))
+        .on_notify("lack of space", board.space_verdict.clone())
+        .min_pause(Duration::from_secs(board.config.cycle_s))
         .until(stop)
         .repeat((board.clone(), map.clone(), peers.clone()), |(board, map, peers)| {
             Box::pin(async move {

@@ -23,6 +23,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// A server that was idle for so long is closed.
@@ -103,6 +104,8 @@ pub struct Pools {
     lifetime: Duration,
     /// Time of each database's last reconnect request.
     replaced: Mutex<HashMap<DatabaseId, Instant>>,
+    /// Notified when the pools stop being unused.
+    pub(crate) first_use: Arc<Notify>,
 }
 
 /// The right to one server connection, released on drop.
@@ -176,6 +179,7 @@ impl Pools {
             began: Instant::now(),
             lifetime,
             replaced: Mutex::default(),
+            first_use: Arc::default(),
         })
     }
 
@@ -220,6 +224,9 @@ impl Pools {
             now: self.began.elapsed(),
         };
         let mut places = self.places.lock();
+        if places.is_unused() {
+            self.first_use.notify_one();
+        }
         let asked = places.acquire(asker, turn);
         if let PoolDecision::Wait(ticket) = asked {
             // Set under the scheduler's lock, before a grant can arrive.
@@ -316,6 +323,10 @@ impl Pools {
         drop(swept);
         self.deliver(grants);
         self.replaced.lock().retain(|database, _| map.databases.contains_key(database));
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        self.places.lock().is_unused()
     }
 
     pub fn rows(&self) -> Vec<PoolRow> {

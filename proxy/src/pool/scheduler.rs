@@ -279,6 +279,11 @@ impl<K: PartialEq + Clone, S, W: Clone> PoolScheduler<K, S, W> {
         swept
     }
 
+    /// Whether a sweep has nothing to look at.
+    pub(super) fn is_unused(&self) -> bool {
+        self.databases.is_empty()
+    }
+
     pub fn rows(&self, now: Duration) -> Vec<PoolRow> {
         let row = |(id, d): (&DatabaseId, &Database<K, S, W>)| PoolRow {
             database: *id,
