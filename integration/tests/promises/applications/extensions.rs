@@ -62,19 +62,22 @@ fn jobs_of_pg_cron_run_and_pgaudit_pins_no_session() {
                 String::from_iter(weak.chars().rev())
             ))
             .await?;
+        session.run("SELECT cron.schedule('slow', '* * * * *', 'SELECT 1')").await?;
         only_schedulers_use_the_socket(cluster).await?;
         admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        session.run("SELECT cron.schedule('slow', '* * * * *', 'SELECT pg_sleep(600)')").await?;
         session.run("TRUNCATE ticks").await?;
         let ticked = async || Ok(session.value("SELECT min(who) FROM ticks").await?.ok_or(()));
         ensure!(wait::until("the job runs", Duration::from_secs(150), ticked).await? == "demo");
-        session.run("SELECT cron.schedule('tick', '* * * * *', 'SELECT pg_sleep(600)')").await?;
         let slow = [("application", "pg_cron"), ("statement", "pg_sleep")];
         let job = admin.until_row("SHOW SESSIONS OF demo", &slow, Duration::from_secs(150)).await?;
+        let has_run = async || Ok(session.value("SELECT to_regclass('waited')").await?.ok_or(()));
+        wait::until("the weak job runs", Duration::from_secs(150), has_run).await?;
         expect(&session, "SELECT how FROM waited", "on").await?;
         admin.rows(&format!("KILL SESSION {}", job.text("session")?)).await?;
         let running = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {}", job.text("pid")?);
         expect(&session, &running, "0").await?;
-        expect(&session, "SELECT cron.unschedule('tick')", "t").await
+        expect(&session, "SELECT cron.unschedule('slow')", "t").await
     });
 }
 

@@ -132,95 +132,119 @@ fn a_restore_loses_the_slots_loudly() {
     });
 }
 
-/// A new primary makes each slot from one that is as far back as the slowest.
 #[test]
 #[ignore = "make test-all"]
-fn after_a_failover_a_slot_retains_only_its_own_wal() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        let (ports, admin, app) =
-            (super::enable(cluster).await?, cluster.admin().await?, cluster.nodes()[0].app());
-        admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET slot_retention = '128MB'")).await?;
-        LedgerStream::create(&ports[0], "away").await?;
-        let mut live = LedgerStream::create(&ports[0], "live").await?;
-        live.start(&ports, "live");
-        app.session()
-            .await?
-            .run("CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 60000)")
-            .await?;
-        until_current(&admin, &live, &app).await?;
-        live.stop().await;
-        super::kill_primary(cluster).await?;
-        let megabytes = (retained_mb(&admin, "away").await?, retained_mb(&admin, "live").await?);
-        ensure!(megabytes.0 > 50 && megabytes.1 < 16, "{megabytes:?}");
-        Ok(())
+fn slots_outlast_a_failed_read_failovers_and_rebuilds() {
+    let limit = Some(Duration::from_secs(600));
+    with_cluster(ClusterOptions { nodes: 3, limit, ..ClusterOptions::default() }, async |cluster| {
+        let ports = super::enable(cluster).await?;
+        let admin = cluster.admin().await?;
+        a_read_by_sql_that_fails_consumes_nothing(cluster, &ports).await.context("a failed read")?;
+        drop_slots(cluster, &["polled"]).await?;
+
+        after_a_failover_a_slot_retains_only_its_own_wal(cluster, &ports).await.context("retained WAL")?;
+        admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} RESET slot_retention")).await?;
+        drop_slots(cluster, &["away", "live"]).await?;
+        cluster.nodes()[0].app().session().await?.run("DROP TABLE filler").await?;
+
+        a_standby_without_sql_gets_the_slots(cluster, &ports).await.context("standbys without SQL")
     });
+}
+
+async fn drop_slots(cluster: &Cluster, slots: &[&str]) -> anyhow::Result<()> {
+    cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let admin = cluster.admin().await?;
+    for slot in slots {
+        admin.rows(&format!("DROP SLOT {slot} OF {DEMO_DATABASE}")).await?;
+    }
+    Ok(())
+}
+
+/// A new primary makes each slot from one that is as far back as the slowest.
+async fn after_a_failover_a_slot_retains_only_its_own_wal(
+    cluster: &Cluster,
+    ports: &[Endpoint],
+) -> anyhow::Result<()> {
+    let admin = cluster.admin().await?;
+    let app = cluster.nodes()[0].app();
+    admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET slot_retention = '128MB'")).await?;
+    LedgerStream::create(&ports[0], "away").await?;
+    let mut live = LedgerStream::create(&ports[0], "live").await?;
+    live.start(ports, "live");
+    app.session()
+        .await?
+        .run("CREATE TABLE filler AS SELECT repeat('x', 1000) FROM generate_series(1, 60000)")
+        .await?;
+    until_current(&admin, &live, &app).await?;
+    live.stop().await;
+    super::kill_primary(cluster).await?;
+    let megabytes = (retained_mb(&admin, "away").await?, retained_mb(&admin, "live").await?);
+    ensure!(megabytes.0 > 50 && megabytes.1 < 16, "{megabytes:?}");
+    Ok(())
 }
 
 /// PostgreSQL's standbys refuse connections until such a transaction ends.
-#[test]
-#[ignore = "make test-all"]
-fn a_standby_without_sql_gets_the_slots() {
+async fn a_standby_without_sql_gets_the_slots(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
     const SAVEPOINTS: &str = "BEGIN; CREATE TABLE many (n int); \
         DO $$ BEGIN FOR n IN 1..200 LOOP BEGIN INSERT INTO many VALUES (n); EXCEPTION WHEN others THEN END; END LOOP; END $$";
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        let (ports, admin, app) =
-            (super::enable(cluster).await?, cluster.admin().await?, cluster.nodes()[0].app());
-        let (mut stream, open) = (LedgerStream::create(&ports[0], "kept").await?, app.session().await?);
-        let ledger = crate::coordinator_loss::begin(cluster).await?;
-        open.run(SAVEPOINTS).await?;
-        for standby in cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries() {
-            admin.rows(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {}", standby.node)).await?;
-            wait::until("a new replica", HEAL_LIMIT, async || {
-                let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-                Ok(view.replicas.iter().all(|new| new.replica != standby.replica).then_some(()).ok_or(view))
-            })
-            .await?;
-        }
-        for standby in cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries() {
-            ensure!(copies::query(standby, "app", "SELECT ''").await.is_err(), "{standby:?} answers");
-        }
-        admin.until_row("SHOW SLOTS", &[("slot", "kept"), ("copies", "3")], HEAL_LIMIT).await?;
-        let view = admin.database(DEMO_DATABASE).await?;
-        nemesis::kill_postmaster(view.primary()?)?;
-        cluster.wait_failover(DEMO_DATABASE, &view.primary()?.node, HEAL_LIMIT).await?;
-        ledger.end(&app).await?.verify()?;
-        stream.start(&ports, "kept");
-        stream.verify(&app).await.map(drop)
-    });
+    let admin = cluster.admin().await?;
+    let app = cluster.nodes()[0].app();
+    let (mut stream, open) = (LedgerStream::create(&ports[0], "kept").await?, app.session().await?);
+    let ledger = crate::coordinator_loss::begin(cluster).await?;
+    open.run(SAVEPOINTS).await?;
+    for standby in cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries() {
+        admin.rows(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {}", standby.node)).await?;
+        wait::until("a new replica", HEAL_LIMIT, async || {
+            let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            Ok(view.replicas.iter().all(|new| new.replica != standby.replica).then_some(()).ok_or(view))
+        })
+        .await?;
+    }
+    for standby in cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries() {
+        ensure!(copies::query(standby, "app", "SELECT ''").await.is_err(), "{standby:?} answers");
+    }
+    admin.until_row("SHOW SLOTS", &[("slot", "kept"), ("copies", "3")], HEAL_LIMIT).await?;
+    let view = admin.database(DEMO_DATABASE).await?;
+    nemesis::kill_postmaster(view.primary()?)?;
+    cluster.wait_failover(DEMO_DATABASE, &view.primary()?.node, HEAL_LIMIT).await?;
+    ledger.end(&app).await?.verify()?;
+    stream.start(ports, "kept");
+    stream.verify(&app).await.map(drop)
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_read_by_sql_that_fails_consumes_nothing() {
+async fn a_read_by_sql_that_fails_consumes_nothing(
+    cluster: &Cluster,
+    ports: &[Endpoint],
+) -> anyhow::Result<()> {
+    const WAITING: &str =
+        "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'feed' AND wait_event = 'SyncRep'";
     const READ: &str =
         "SELECT count(*) FROM pg_logical_slot_get_changes('polled', NULL, NULL) WHERE data ~ 'content:one'";
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        let ports = super::enable(cluster).await?;
-        LedgerStream::create(&ports[0], "polled").await?;
-        let (writer, reader) = (ports[0].session().await?, ports[1].session().await?);
-        writer.run("SELECT pg_logical_emit_message(true, 'test', 'one'::text)").await?;
-        let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        reader.run("SET statement_timeout = 500").await?;
-        let stopped = anyhow::Result::<Vec<_>>::from_iter(view.secondaries().map(nemesis::stop_walreceiver))?;
-        let read = async {
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            reader.rows(READ).await
-        };
+    LedgerStream::create(&ports[0], "polled").await?;
+    let (writer, reader) = (ports[0].session().await?, ports[1].session().await?);
+    writer.run("SELECT pg_logical_emit_message(true, 'test', 'one'::text)").await?;
+    let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    reader.run("SET statement_timeout = 500").await?;
+    let stopped = anyhow::Result::<Vec<_>>::from_iter(view.secondaries().map(nemesis::stop_walreceiver))?;
+    let read_and_resume = async {
+        let waited = wait::until("the commit waits for the quorum", HEAL_LIMIT, async || {
+            let count = copies::query(view.primary()?, "postgres", WAITING).await?;
+            Ok(if count == "1" { Ok(()) } else { Err(count) })
+        })
+        .await;
         let resume = async {
-            tokio::time::sleep(Duration::from_millis(1500)).await;
+            tokio::time::sleep(Duration::from_millis(1200)).await;
             stopped.iter().try_for_each(nemesis::ProcessFault::undo)
         };
-        let (written, read, resumed) = tokio::join!(
-            writer.run("SELECT pg_logical_emit_message(true, 'test', 'two'::text)"),
-            read,
-            resume
-        );
-        written.and(resumed)?;
-        expect_sqlstate(read, "57014", "a read of a commit that the quorum lacks")?;
-        reader.run("RESET statement_timeout").await?;
-        expect(&reader, READ, "1").await?;
-        expect(&reader, READ, "0").await
-    });
+        let (read, resumed) = tokio::join!(reader.rows(READ), resume);
+        waited.and(resumed).map(|()| read)
+    };
+    let write = writer.run("SELECT pg_logical_emit_message(true, 'test', 'two'::text)");
+    let ((), read) = tokio::try_join!(write, read_and_resume)?;
+    expect_sqlstate(read, "57014", "a read of a commit that the quorum lacks")?;
+    reader.run("RESET statement_timeout").await?;
+    expect(&reader, READ, "1").await?;
+    expect(&reader, READ, "0").await
 }
 
 #[test]
