@@ -17,13 +17,19 @@ pub const MAJOR: &str = "SELECT (current_setting('server_version_num')::int / 10
 
 #[test]
 #[ignore = "make test-all"]
-fn smoke_on_16() {
+fn smoke_on_16_or_17() {
+    smoke(size::sample(&[16, 17], 1)[0]);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_smoke_on_16() {
     smoke(16);
 }
 
 #[test]
-#[ignore = "make test-all"]
-fn smoke_on_17() {
+#[ignore = "make soak"]
+fn soak_smoke_on_17() {
     smoke(17);
 }
 

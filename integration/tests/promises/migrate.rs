@@ -122,8 +122,8 @@ async fn an_outdated_pg_dump_is_refused(cluster: &Cluster) -> anyhow::Result<()>
 }
 
 #[test]
-#[ignore = "make test-all"]
-fn a_server_of_12_moves_into_three_nodes() {
+#[ignore = "make soak"]
+fn soak_a_server_of_12_moves_into_three_nodes() {
     with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         moves_in_and_out(cluster, Some(12), None).await
     });
@@ -131,13 +131,21 @@ fn a_server_of_12_moves_into_three_nodes() {
 
 #[test]
 #[ignore = "make test-all"]
-fn servers_of_12_and_of_18_move_into_18() {
-    for from in [12, 18] {
-        let pg_bin = Some(binaries::postgres_major(18).unwrap());
-        with_cluster(ClusterOptions { nodes: 1, pg_bin, ..ClusterOptions::default() }, async |cluster| {
-            moves_in_and_out(cluster, Some(from), Some(18)).await.with_context(|| format!("from {from}"))
-        });
-    }
+fn a_server_of_12_moves_into_18() {
+    moves_into_18(12);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_a_server_of_18_moves_into_18() {
+    moves_into_18(18);
+}
+
+fn moves_into_18(from: u32) {
+    let pg_bin = Some(binaries::postgres_major(18).unwrap());
+    with_cluster(ClusterOptions { nodes: 1, pg_bin, ..ClusterOptions::default() }, async |cluster| {
+        moves_in_and_out(cluster, Some(from), Some(18)).await
+    });
 }
 
 #[test]

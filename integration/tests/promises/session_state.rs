@@ -19,12 +19,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
 
-/// Random programs of each mode, in the quick run and in the full run.
-const PROGRAMS: [(ProgramMode, u64, u64); 2] =
-    [(ProgramMode::Transaction, 6, 40), (ProgramMode::Session, 2, 20)];
 const RANDOM_LIMIT: Duration = Duration::from_secs(900);
 const SHRINK_LIMIT: Duration = Duration::from_secs(5);
-const SWITCHOVERS: usize = 15;
 const PROGRESS_LIMIT: Duration = Duration::from_secs(30);
 
 const BECOME: ScriptAction = Prepare("become", "SELECT set_config('app.tenant', $1, false)");
@@ -379,6 +375,19 @@ async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Res
 
 #[test]
 fn random_programs_find_nothing() {
+    play_random_programs([
+        (ProgramMode::Transaction, size::pick(6, 10)),
+        (ProgramMode::Session, size::pick(2, 5)),
+    ]);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_sixty_random_programs_find_nothing() {
+    play_random_programs([(ProgramMode::Transaction, 40), (ProgramMode::Session, 20)]);
+}
+
+fn play_random_programs(counts: [(ProgramMode, u64); 2]) {
     let from = size::seed().wrapping_mul(1000);
     eprintln!("seeds from {from}");
     with_cluster(
@@ -386,9 +395,9 @@ fn random_programs_find_nothing() {
         async |cluster| {
             let mut arena = Testbed::make(cluster).await?;
             let mut wrong = Vec::new();
-            for (mode, quick, full) in PROGRAMS {
+            for (mode, count) in counts {
                 let plan = SessionsPlan {
-                    seeds: from..from + size::pick(quick, full),
+                    seeds: from..from + count,
                     limit: Duration::MAX,
                     modes: vec![mode],
                     shrink_limit: SHRINK_LIMIT,
@@ -406,13 +415,23 @@ fn random_programs_find_nothing() {
 
 #[test]
 #[ignore = "make test-all"]
-fn many_switchovers_fail_no_statement() {
+fn switchovers_fail_no_statement() {
+    switch_over_under_load(3);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_many_switchovers_fail_no_statement() {
+    switch_over_under_load(15);
+}
+
+fn switch_over_under_load(switchovers: usize) {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();
         let ledger =
             Ledger::begin(Writers::over(&ports, 4).styled(&Style::STATELESS).paced(Duration::from_millis(1)))
                 .await?;
-        for _ in 0..SWITCHOVERS {
+        for _ in 0..switchovers {
             ledger.progress(100, PROGRESS_LIMIT).await?;
             switch_over(cluster).await?;
         }

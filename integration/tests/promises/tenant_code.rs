@@ -6,7 +6,7 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::upgrade::client_programs_for;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, driver, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, driver, size, with_cluster};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -21,13 +21,19 @@ fn autovacuum_and_monitoring_lend_planted_functions_no_rights() {
 
 #[test]
 #[ignore = "make test-all"]
-fn no_feature_lends_planted_functions_rights_on_15() -> anyhow::Result<()> {
+fn no_feature_lends_planted_functions_rights_on_15_or_18() -> anyhow::Result<()> {
+    run_every_feature(size::sample(&[None, Some(18)], 1)[0])
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_no_feature_lends_planted_functions_rights_on_15() -> anyhow::Result<()> {
     run_every_feature(None)
 }
 
 #[test]
-#[ignore = "make test-all"]
-fn no_feature_lends_planted_functions_rights_on_18() -> anyhow::Result<()> {
+#[ignore = "make soak"]
+fn soak_no_feature_lends_planted_functions_rights_on_18() -> anyhow::Result<()> {
     run_every_feature(Some(18))
 }
 

@@ -26,6 +26,14 @@ pub enum KillsPerVictim {
 }
 
 impl KillsPerVictim {
+    /// The soak has all of these cases. Otherwise the seed chooses one.
+    pub fn one_or_all<T: Clone>(self, cases: &[T]) -> Vec<T> {
+        match self {
+            KillsPerVictim::Once => size::sample(cases, 1),
+            KillsPerVictim::AtEachStep => cases.to_vec(),
+        }
+    }
+
     pub fn rounds<S: Copy, V: Copy>(self, steps: impl IntoIterator<Item = S>, victims: &[V]) -> Vec<(S, V)> {
         let steps = Vec::from_iter(steps);
         if self == KillsPerVictim::Once {

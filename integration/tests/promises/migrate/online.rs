@@ -137,7 +137,7 @@ fn kill_and_repeat(kills: KillsPerVictim) {
             };
             round.await.with_context(|| format!("the {name} was killed at {step}"))?;
         }
-        for step in ["creating its slot", "restoring", "cutover: closing the source"] {
+        for step in kills.one_or_all(&["creating its slot", "restoring", "cutover: closing the source"]) {
             interrupt::run(cluster, &cutover, step, Victim::Command).await?;
             says(&quorate(cluster, &format!("{import} --abort")).await?, &["Dropped the copies of app"])?;
             nothing_is_left(&source, "app").with_context(|| format!("after {step}"))?;
@@ -149,7 +149,17 @@ fn kill_and_repeat(kills: KillsPerVictim) {
 #[test]
 #[ignore = "make test-all"]
 fn a_server_of_12_with_a_little_of_everything_moves_online() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+    everything_moves_online(1);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_a_server_of_12_moves_online_into_three_nodes() {
+    everything_moves_online(3);
+}
+
+fn everything_moves_online(nodes: u16) {
+    with_cluster(ClusterOptions { nodes, ..ClusterOptions::default() }, async |cluster| {
         let source = filled_source(Some(12)).await?;
         source.sql("postgres", "ALTER DATABASE \"old times\" RENAME TO old")?;
         let import = format!(
@@ -247,24 +257,7 @@ fn what_replication_does_not_carry_stops_a_cutover() {
 
 #[test]
 #[ignore = "make test-all"]
-fn an_import_that_has_stalled_is_not_healthy() {
-    with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
-        let (source, admin) = (plain(None).await?, cluster.admin().await?);
-        psql(&source.url(), UNFOLLOWED).await?;
-        says(&quorate(cluster, &import_of(cluster, &source).0).await?, &["follow it until"])?;
-        admin.until_row("SHOW IMPORTS", &[("state", "following")], HEAL_LIMIT).await?;
-        ensure!(quorate(cluster, "status").await?.success);
-        psql(&source.url(), "ALTER TABLE prices ADD note text; UPDATE prices SET note = 'new'").await?;
-        admin.until_row("SHOW IMPORTS", &[("state", "stalled")], HEAL_LIMIT).await?;
-        let status = quorate(cluster, "status").await?;
-        ensure!(!status.success, "{status:?}");
-        says(&status, &["does not follow its source"])
-    });
-}
-
-#[test]
-#[ignore = "make test-all"]
-fn a_worker_that_fails_late_in_a_transaction_has_stalled() {
+fn an_import_that_fails_late_in_a_transaction_or_at_once_has_stalled() {
     const FAILS_LATE: &str = "CREATE FUNCTION public.fail() RETURNS trigger LANGUAGE plpgsql AS \
         $$ BEGIN PERFORM pg_sleep(7); RAISE 'late'; END $$; \
         CREATE TRIGGER fail BEFORE UPDATE ON public.prices FOR EACH ROW EXECUTE FUNCTION public.fail(); \
@@ -274,12 +267,20 @@ fn a_worker_that_fails_late_in_a_transaction_has_stalled() {
         psql(&source.url(), UNFOLLOWED).await?;
         says(&quorate(cluster, &import_of(cluster, &source).0).await?, &["follow it until"])?;
         admin.until_row("SHOW IMPORTS", &[("state", "following")], HEAL_LIMIT).await?;
+        ensure!(quorate(cluster, "status").await?.success);
+
         let view = admin.database("acme.app").await?;
         let (copy, _driver) = copies::superuser(view.primary()?, "app").await?;
         copy.batch_execute(FAILS_LATE).await?;
         psql(&source.url(), "UPDATE prices SET price = 1").await?;
         admin.until_row("SHOW IMPORTS", &[("state", "stalled")], 2 * HEAL_LIMIT).await?;
         copy.batch_execute("DROP FUNCTION public.fail CASCADE").await?;
-        admin.until_row("SHOW IMPORTS", &[("state", "following")], HEAL_LIMIT).await.map(drop)
+        admin.until_row("SHOW IMPORTS", &[("state", "following")], HEAL_LIMIT).await?;
+
+        psql(&source.url(), "ALTER TABLE prices ADD note text; UPDATE prices SET note = 'new'").await?;
+        admin.until_row("SHOW IMPORTS", &[("state", "stalled")], HEAL_LIMIT).await?;
+        let status = quorate(cluster, "status").await?;
+        ensure!(!status.success, "{status:?}");
+        says(&status, &["does not follow its source"])
     });
 }

@@ -21,13 +21,23 @@ fn rows_in(text: &str) -> Vec<LedgerRow> {
 
 #[test]
 #[ignore = "make test-all"]
-fn other_programs_consume_on_every_major() {
-    for major in [None, Some(16), Some(17), Some(18)] {
-        let pg_bin = major.map(|major| binaries::postgres_major(major).unwrap());
-        with_cluster(ClusterOptions { nodes: 3, pg_bin, ..ClusterOptions::default() }, async |cluster| {
-            consume(cluster, major).await.with_context(|| format!("on {major:?}"))
-        });
+fn other_programs_consume() {
+    consume_on(None);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_other_programs_consume_on_later_majors() {
+    for major in [16, 17, 18] {
+        consume_on(Some(major));
     }
+}
+
+fn consume_on(major: Option<u32>) {
+    let pg_bin = major.map(|major| binaries::postgres_major(major).unwrap());
+    with_cluster(ClusterOptions { nodes: 3, pg_bin, ..ClusterOptions::default() }, async |cluster| {
+        consume(cluster, major).await.with_context(|| format!("on {major:?}"))
+    });
 }
 
 async fn consume(cluster: &Cluster, major: Option<u32>) -> anyhow::Result<()> {
