@@ -1,7 +1,7 @@
 //! Packages of the daemon under test.
 
 use super::shell::on_host;
-use crate::{binaries, size};
+use crate::binaries;
 use anyhow::Context;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -13,10 +13,8 @@ pub async fn build(format: &str, revision: u32, directory: &Path) -> anyhow::Res
         .args(["--only", format, "--revision", &revision.to_string()])
         .arg(binaries::quorate()?)
         .arg(directory);
-    if !size::is_full() {
-        // Compressing an unoptimised daemon takes longer than all the rest.
-        build.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
-    }
+    // Compressing an unoptimised daemon takes longer than all the rest. The manual's test installs a compressed one.
+    build.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
     let output = on_host(&mut build).await?;
     Ok(output.lines().last().context("packages/build names no file")?.into())
 }

@@ -75,6 +75,7 @@ fn containers_keep_their_identity_and_data() {
         ensure!((1..=5).all(|n| domains.contains(&format!("fd{n}"))), "{domains:?}");
         let ids = node_ids(cluster).await?;
 
+        step("a delayed node", a_delayed_node_takes_over_at_the_end_of_a_wal_segment(cluster)).await?;
         let rows = step("stop of the primary", a_stop_is_a_switchover(cluster)).await?;
         let is_as_before = async || {
             cluster.wait_whole(&NODES).await?;
@@ -162,40 +163,48 @@ async fn an_emptied_founder_waits(cluster: &ComposeCluster) -> anyhow::Result<()
 
 /// A standby receives the current WAL segment again on both timelines before it acknowledges a commit. So this also fails
 /// if the delay limits the bandwidth.
-#[test]
-#[ignore = "make test-all"]
-fn a_delayed_node_takes_over_at_the_end_of_a_wal_segment() {
+async fn a_delayed_node_takes_over_at_the_end_of_a_wal_segment(
+    cluster: &ComposeCluster,
+) -> anyhow::Result<()> {
     const FILL_SEGMENT: &str = "CREATE TABLE filler (line text); DO $$ \
         DECLARE size numeric = pg_size_bytes(current_setting('wal_segment_size')); BEGIN \
         WHILE (pg_current_wal_insert_lsn() - '0/0'::pg_lsn) % size / size NOT BETWEEN 0.85 AND 0.87 LOOP \
         INSERT INTO filler VALUES (repeat('x', 1000)); END LOOP; END $$";
-    with_containers(ComposeCluster::build(), async |cluster| {
-        let view = cluster.wait_whole(&NODES).await?;
-        let primary = &view.primary()?.node;
-        let target = &view.replicas.iter().find(|replica| !replica.is_primary()).context("a secondary")?.node;
-        let (session, admin) = (cluster.app(primary).session().await?, cluster.admin(primary).await?);
-        session.run(FILL_SEGMENT).await?;
-        let (delayed, others): (Vec<_>, Vec<_>) =
-            cluster.containers().await?.into_iter().partition(|container| container.node == *target);
-        let (delay, _) = NetworkDelay::make(&delayed[0], &others, Duration::from_millis(110)).await?;
-        let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
-        step("the switchover", admin.run_operation(&order, chaos::OUTAGE_LIMIT)).await?;
-        ensure!(cluster.wait_whole(&NODES).await?.primary()?.node == *target, "{target} is not the primary");
-        cluster.app(target).session().await?.run("DROP TABLE filler").await?;
-        ensure!(delay.end().await? > 0, "no packet was delayed");
-        Ok(())
-    });
+    let view = cluster.wait_whole(&NODES).await?;
+    let primary = &view.primary()?.node;
+    let target = &view.replicas.iter().find(|replica| !replica.is_primary()).context("a secondary")?.node;
+    let (session, admin) = (cluster.app(primary).session().await?, cluster.admin(primary).await?);
+    session.run(FILL_SEGMENT).await?;
+    let (delayed, others): (Vec<_>, Vec<_>) =
+        cluster.containers().await?.into_iter().partition(|container| container.node == *target);
+    let (delay, _) = NetworkDelay::make(&delayed[0], &others, Duration::from_millis(110)).await?;
+    let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
+    step("the switchover", admin.run_operation(&order, chaos::OUTAGE_LIMIT)).await?;
+    ensure!(cluster.wait_whole(&NODES).await?.primary()?.node == *target, "{target} is not the primary");
+    cluster.app(target).session().await?.run("DROP TABLE filler").await?;
+    ensure!(delay.end().await? > 0, "no packet was delayed");
+    Ok(())
 }
 
 #[test]
 #[ignore = "make test-all"]
 fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
+    chaos_and_a_planted_loss(Duration::ZERO, Some(0));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_chaos_goes_on_with_faults_that_end_no_daemon() {
+    chaos_and_a_planted_loss(SMOKE, None);
+}
+
+/// Runs every kind of fault once, and then the repetitions that `time` and `soak` of [`ChaosOptions`] ask for.
+fn chaos_and_a_planted_loss(time: Duration, soak: Option<usize>) {
     let seed = size::seed();
     eprintln!("QUORATE_SEED={seed}");
     with_containers(ComposeCluster::build_for_chaos(), async |cluster| {
         let kinds = ChaosKind::all().to_vec();
-        let smoke =
-            ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, soak: None, plant_loss: false };
+        let smoke = ChaosOptions { seed, count: kinds.len(), kinds, time, soak, plant_loss: false };
         let mut report = ChaosReport::default();
         chaos::run(cluster, &smoke, &mut report).await?;
         eprintln!("{}\n{}", report.totals.table(), report.totals.totals());

@@ -79,7 +79,7 @@ impl ChangeImpact {
         let (packages, module) = match job.split(' ').collect::<Vec<_>>()[..] {
             ["unit", ..] => (vec![self.package_tested_by(job)?.short_name()], None),
             ["model"] => (vec!["checker"], None),
-            ["sim"] => (vec!["sim"], None),
+            ["sim"] | ["soak", "sim", ..] => (vec!["sim"], None),
             ["cluster" | "soak", module, ..] => (CLUSTER_PACKAGES.to_vec(), Some(module)),
             ["regress", _] | ["kernel"] => (vec!["cli"], None),
             _ => return None,

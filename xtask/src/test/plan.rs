@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 const FUZZ_SECONDS: &str = "30";
 pub const QUICK_SIM_SEEDS: u64 = 4;
-const FULL_SIM_SEEDS: u64 = 100;
+const FULL_SIM_SEEDS: u64 = 50;
+const SOAK_SIM_SEEDS: u64 = 100;
 /// PostgreSQL's own suites. Each has its own base port, so that two can run at once.
 const REGRESS_SUITES: [(&str, u16); 4] =
     [("pipeline", 26_432), ("isolation", 26_442), ("regress", 26_452), ("import", 26_462)];
@@ -48,6 +49,7 @@ pub fn long(
 ) -> anyhow::Result<Vec<TestStage>> {
     let mut jobs = cluster(binaries, size, "")?;
     if size == TestSize::Soak {
+        jobs.push(named_sim("soak sim", seed, SOAK_SIM_SEEDS));
         return Ok(vec![TestStage::serial("repetitions", jobs)]);
     }
     jobs.splice(..0, REGRESS_SUITES.map(regress));
@@ -160,8 +162,12 @@ pub fn model(arguments: &[&str]) -> Job {
 }
 
 pub fn sim(first_seed: u64, seeds: u64) -> Job {
+    named_sim("sim", first_seed, seeds)
+}
+
+fn named_sim(name: &str, first_seed: u64, seeds: u64) -> Job {
     let arguments = ["--from", &first_seed.to_string(), "--seeds", &seeds.to_string()];
-    Job::tests("sim", command(target().join("debug/sim"), &arguments))
+    Job::tests(name, command(target().join("debug/sim"), &arguments))
 }
 
 pub fn fuzz(only: Option<&str>) -> Job {
