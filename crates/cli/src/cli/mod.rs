@@ -183,7 +183,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::CanStop(args) => block_on(fleet::can_stop(args)),
         CliCommand::Rebalance(args) => block_on(fleet::rebalance(args)),
         CliCommand::Upgrade(args) => block_on(upgrade::run(args)),
-        CliCommand::Show(show) => block_on(admin::run(&show.client, &show.statement)),
+        CliCommand::Show(show) => block_on(statements::show(show)),
         CliCommand::Status(args) => block_on(status::run(args)),
         CliCommand::Top(args) => block_on(top::run(args)),
         CliCommand::Doctor(args) => block_on(diagnosis::doctor(args)),

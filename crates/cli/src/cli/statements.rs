@@ -1,8 +1,12 @@
 //! What the command line takes from the admin port's table of statements.
 
-use super::client::ClientArgs;
+use super::admin;
+use super::client::{AdminConnection, ClientArgs};
+use crate::failure::has_sqlstate;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, Subcommand, error::ErrorKind};
 use quorate_admin::statements::spec_of;
+use std::io::{self, IsTerminal};
+use tokio_postgres::error::SqlState;
 
 /// Each is the `SHOW` of that name.
 const SHOWN: [&str; 13] = [
@@ -33,6 +37,24 @@ pub struct ShowCommand {
     pub client: ClientArgs,
 }
 
+pub async fn show(ShowCommand { statement, client }: ShowCommand) -> anyhow::Result<()> {
+    let connection = AdminConnection::open(&client).await?;
+    let is_for_person = client.common.output.is_for_people() && io::stdout().is_terminal();
+    if let Some(whole) = whole_list(&statement, is_for_person) {
+        match connection.run(whole, |table| admin::print(&client, &table)).await {
+            // Release 0.9 lacks that form.
+            Err(error) if has_sqlstate(&error, &SqlState::SYNTAX_ERROR) => {}
+            result => return result,
+        }
+    }
+    connection.run(&statement, |table| admin::print(&client, &table)).await
+}
+
+/// A person sees all long work. A script may rely on an id in each row.
+fn whole_list(statement: &str, is_for_person: bool) -> Option<&'static str> {
+    (is_for_person && statement == "SHOW OPERATIONS").then_some("SHOW OPERATIONS ALL")
+}
+
 fn statement(command: &str) -> String {
     format!("SHOW {}", command.to_uppercase())
 }
@@ -58,7 +80,7 @@ impl Subcommand for ShowCommand {
             .long("all")
             .help_heading(None)
             .action(ArgAction::SetTrue)
-            .help("Add the long work that has no id");
+            .help("Add the long work that has no id. A table on a terminal always has it");
         command
             .subcommands(
                 SHOWN.map(|name| ClientArgs::augment_args(Command::new(name)).about(about(&statement(name)))),
@@ -78,6 +100,14 @@ impl Subcommand for ShowCommand {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
+
+    #[test]
+    fn only_a_person_gets_work_without_an_id_unasked() {
+        let operations = super::statement("operations");
+        assert_eq!(super::whole_list(&operations, true), Some("SHOW OPERATIONS ALL"));
+        assert_eq!(super::whole_list(&operations, false), None);
+        assert_eq!(super::whole_list("SHOW NODES", true), None);
+    }
 
     #[test]
     fn every_command_finds_its_statement() {
