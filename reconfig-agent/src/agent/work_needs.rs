@@ -62,11 +62,12 @@ fn to_create(map: &PartitionMap, database: &Database, replica: ReplicaId) -> Wor
     let has_primary = operation.is_none_or(|operation| {
         matches!(operation.step, OperationStep::Copying { .. } | OperationStep::Opening)
     });
-    let has_data = map.backups.restores.contains_key(&database.id)
-        || map.database_value(database.id, &TEMPLATE).is_some();
-    match (is_primary, has_data) {
+    let is_restore = map.backups.restores.contains_key(&database.id);
+    let has_template = map.database_value(database.id, &TEMPLATE).is_some();
+    match (is_primary, has_template) {
         (false, _) if !has_primary => WorkNeed::Primary,
-        (_, true) => WorkNeed::Place(WorkKind::Restore),
+        _ if is_restore => WorkNeed::Place(WorkKind::Restore),
+        (_, true) => WorkNeed::Place(WorkKind::Template),
         (true, false) => WorkNeed::Place(WorkKind::Creation),
         (false, false) => WorkNeed::Place(WorkKind::CreationCopy),
     }

@@ -14,7 +14,9 @@ pub enum WorkKind {
     CreationCopy,
     /// The primary of a new, empty database.
     Creation,
-    /// A replica of a database that is created from an archive or a template.
+    /// A replica of a database that is created from a template.
+    Template,
+    /// A replica of a database that is created from an archive.
     Restore,
     /// The first start of a replica whose database commits without it.
     Start,
@@ -64,7 +66,7 @@ impl WorkLimits {
     pub(super) fn most_of(self, kind: WorkKind) -> usize {
         use WorkKind::*;
         match kind {
-            QuorumStart | QuorumCopy | Wake | Restore | Start | Rewind | Check => usize::MAX,
+            QuorumStart | QuorumCopy | Wake | Template | Restore | Start | Rewind | Check => usize::MAX,
             CreationCopy => 2 * self.short_places(),
             Creation => self.short_places(),
             Rebuild => self.copies.max(1),
@@ -77,7 +79,7 @@ impl WorkLimits {
 }
 
 impl WorkKind {
-    pub const ALL: [WorkKind; 17] = {
+    pub const ALL: [WorkKind; 18] = {
         use WorkKind::*;
         [
             QuorumStart,
@@ -85,6 +87,7 @@ impl WorkKind {
             Wake,
             CreationCopy,
             Creation,
+            Template,
             Restore,
             Start,
             Rewind,
@@ -107,6 +110,7 @@ impl WorkKind {
             WorkKind::Wake => "wake",
             WorkKind::CreationCopy => "creation_copy",
             WorkKind::Creation => "creation",
+            WorkKind::Template => "template",
             WorkKind::Restore => "restore",
             WorkKind::Start => "start",
             WorkKind::Rewind => "rewind",
@@ -131,9 +135,8 @@ impl WorkKind {
             QuorumStart | Start => Some(Duration::from_millis(500)),
             Wake | Rewind => Some(Duration::from_secs(2)),
             CreationCopy | Creation => Some(Duration::from_secs(5)),
-            QuorumCopy | Restore | Rebuild | Seed | FirstBackup | Survey | Backup | Proof | Check | Scrub => {
-                None
-            }
+            QuorumCopy | Template | Restore | Rebuild | Seed | FirstBackup | Survey | Backup | Proof
+            | Check | Scrub => None,
         }
     }
 
@@ -144,7 +147,8 @@ impl WorkKind {
     /// Whether a place that `other` holds counts against this kind. Running work is never interrupted, so the
     /// kinds that must not wait for lower priorities overlook their places.
     pub(super) fn waits_for(self, other: WorkKind) -> bool {
-        let overlooks_lower = self <= WorkKind::Wake || matches!(self, WorkKind::Restore | WorkKind::Rebuild);
+        let overlooks_lower = self <= WorkKind::Wake
+            || matches!(self, WorkKind::Template | WorkKind::Restore | WorkKind::Rebuild);
         self.is_long() == other.is_long() && !(overlooks_lower && other > self)
     }
 
@@ -153,7 +157,7 @@ impl WorkKind {
     pub(super) fn patience(self) -> Duration {
         use WorkKind::*;
         Duration::from_secs(match self {
-            QuorumStart | QuorumCopy | Wake | Restore => 0,
+            QuorumStart | QuorumCopy | Wake | Template | Restore => 0,
             CreationCopy | Creation | Start | Rewind | Rebuild | Sleep => 2,
             Seed | FirstBackup | Survey | Backup | Proof | Check => 60,
             Scrub => 600,

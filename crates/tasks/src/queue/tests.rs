@@ -197,3 +197,12 @@ async fn a_task_that_waits_for_a_day_is_not_stuck() {
     task.await.unwrap();
     assert_eq!(queue.load(Backup).running, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn copies_of_templates_do_not_wait_for_restores() {
+    let queue = WorkQueue::new(LIMITS);
+    let restores = [Restore; 10].map(|kind| submit(&queue, kind));
+    assert!(!restores[9].is_admitted());
+    let copies = [Template; 2].map(|kind| submit(&queue, kind));
+    assert!(copies.iter().all(WorkTicket::is_admitted));
+}
