@@ -1,6 +1,5 @@
 //! Enforces a statement's [life-cycle rule](crate::lifecycle) before it runs.
 
-use crate::lifecycle::StatementStart;
 use crate::parser::ParsedStatement;
 use crate::statement::StatementContext;
 use crate::wake;
@@ -10,30 +9,34 @@ use std::time::Duration;
 
 const WAKE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Returns when the statement may run, if necessary after waking its database.
+/// Returns when the statement may run, if necessary after waking its databases.
 pub async fn admit(session: &StatementContext, parsed: &ParsedStatement) -> Result<(), SqlError> {
-    let Some(name) = &parsed.database else { return Ok(()) };
+    if parsed.databases.is_empty() {
+        return Ok(());
+    }
     let decide = || {
         let map = session.context.map();
         // A repeated key returns the first statement's operation, whatever has become of the database.
         if lookup::is_repeated(&map, parsed.key.as_ref()) {
-            return Ok(StatementStart::Now);
+            return Ok(Vec::new());
         }
-        parsed.lifecycle.decide(&map, name)
+        parsed.lifecycle.decide(&map, &parsed.databases)
     };
     if parsed.lifecycle.needs_current_map {
         session.current_map().await?;
-    } else if matches!(decide(), Ok(StatementStart::Now)) || !session.catch_up().await {
+    } else if decide().is_ok_and(|wakes| wakes.is_empty()) || !session.catch_up().await {
         // A map that may be stale refuses nothing.
         return Ok(());
     }
-    let StatementStart::AfterWake { or_else } = decide()? else { return Ok(()) };
-    let woken = wake::until_awake(session, name, WakeCause::Order, WAKE_LIMIT).await;
-    // The database may have been dropped or handed over meanwhile.
-    decide()?;
-    woken.map_err(|error| SqlError {
-        code: or_else.into(),
-        message: format!("{name} did not wake: {}", error.message),
-        ..error
-    })
+    for (name, or_else) in decide()? {
+        let woken = wake::until_awake(session, name, WakeCause::Order, WAKE_LIMIT).await;
+        // The database may have been dropped or handed over meanwhile.
+        decide()?;
+        woken.map_err(|error| SqlError {
+            code: or_else.into(),
+            message: format!("{name} did not wake: {}", error.message),
+            ..error
+        })?;
+    }
+    Ok(())
 }

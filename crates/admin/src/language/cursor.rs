@@ -23,8 +23,8 @@ pub struct TokenCursor<'a> {
     role: OperatorRole,
     /// One for each token. A value is secret unless the statement's parser says otherwise.
     exposures: Vec<Exposure>,
-    /// The first database that the statement names.
-    pub(crate) first_database: Option<DatabaseName>,
+    /// The databases that the statement names, in order.
+    pub(crate) databases: Vec<DatabaseName>,
     pub(crate) idempotency_key: Option<String>,
 }
 
@@ -41,7 +41,7 @@ impl<'a> TokenCursor<'a> {
             end,
             role: OperatorRole::Viewer,
             exposures: lexemes.iter().map(exposure).collect(),
-            first_database: None,
+            databases: Vec::new(),
             idempotency_key: None,
         }
     }
@@ -120,10 +120,8 @@ impl<'a> TokenCursor<'a> {
     /// `s` or `s.d`. One parameter may hold both names.
     pub fn server_or_database(&mut self, what: &str) -> Result<(String, Option<String>), SqlError> {
         let (server, database) = self.read_names(what)?;
-        if self.first_database.is_none() {
-            self.first_database =
-                database.clone().map(|database| DatabaseName { server: server.clone(), database });
-        }
+        self.databases
+            .extend(database.clone().map(|database| DatabaseName { server: server.clone(), database }));
         Ok((server, database))
     }
 
@@ -144,6 +142,13 @@ impl<'a> TokenCursor<'a> {
                 Err(self.expected("\".\" and the database's name").hint(hint))
             }
         }
+    }
+
+    /// Reads the name of another database of the same server.
+    pub(crate) fn database_beside(&mut self, first: &DatabaseName) -> Result<String, SqlError> {
+        let name = self.name("a name without its server")?;
+        self.databases.push(DatabaseName { server: first.server.clone(), database: name.clone() });
+        Ok(name)
     }
 
     /// Reads a text that records may show.

@@ -53,6 +53,9 @@ pub const RESTORE_IN_PLACE: LifecycleRule = LifecycleRule::by_local_map(|part| m
     Activity(Awake | FallingAsleep | Asleep | Waking | Stopped) => Run,
 });
 
+/// The first name is that of a new database. The database after `LIKE` gives its settings.
+pub const IMPORT: LifecycleRule = ALWAYS.with_others(UNLESS_DROPPED);
+
 /// An import that is being created or dropped can still be cancelled.
 pub const CUTOVER: LifecycleRule = LifecycleRule::by_local_map(|part| match part {
     Existence(Creating | Importing | Dropping) => Run,
@@ -167,10 +170,12 @@ pub const SLEEP: LifecycleRule = LifecycleRule::by_current_map(|part| match part
     Activity(Awake | FallingAsleep | Asleep | Waking | Stopped) => Run,
 });
 
+/// The name after `AS` is that of a new database.
 pub const DRILL: LifecycleRule = LifecycleRule::by_current_map(|part| match part {
     Existence(Creating | Importing | Live | Frozen | Dropping) => Run,
     Existence(Dropped) => Refuse(Gone),
     Home(Following) => Run,
     Home(Alone | Owned | Switching | Closed | Local) => Refuse(NoCopy),
     Activity(Awake | FallingAsleep | Asleep | Waking | Stopped) => Run,
-});
+})
+.with_others(ALWAYS);

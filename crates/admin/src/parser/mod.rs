@@ -21,8 +21,8 @@ pub struct ParsedStatement {
     pub(crate) statement: SharedStatement,
     of_spec: Permission,
     pub(crate) lifecycle: LifecycleRule,
-    /// The database whose state the rule is applied to.
-    pub(crate) database: Option<DatabaseName>,
+    /// The databases whose states the rule is applied to.
+    pub(crate) databases: Vec<DatabaseName>,
     pub(crate) key: Option<String>,
     /// What records show of the statement, unless it has succeeded.
     pub text: String,
@@ -86,9 +86,9 @@ fn parse_lexemes(table: &[StatementSpec], lexemes: &[Lexeme]) -> Result<Vec<Pars
         let text = recorded_text(lexemes, cursor.exposures(), Exposure::Public);
         let accepted_text = recorded_text(lexemes, cursor.exposures(), Exposure::IfAccepted);
         let lifecycle = statement.lifecycle_rule(rule);
-        let database = cursor.first_database;
+        let databases = cursor.databases;
         let key = cursor.idempotency_key;
-        Ok(ParsedStatement { statement, of_spec, lifecycle, database, key, text, accepted_text })
+        Ok(ParsedStatement { statement, of_spec, lifecycle, databases, key, text, accepted_text })
     };
     statements.into_iter().map(parsed).collect()
 }

@@ -34,7 +34,7 @@ pub const UNDROP: StatementSpec = StatementSpec {
     parse: |cursor| {
         let choice = DroppedChoice::read(cursor)?;
         let name = if cursor.accept("AS") {
-            cursor.name("a name without its server")?
+            cursor.database_beside(&choice.name)?
         } else {
             choice.name.database.clone()
         };

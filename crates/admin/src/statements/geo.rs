@@ -92,7 +92,7 @@ pub const DRILL: StatementSpec = StatementSpec {
     example: "DRILL DATABASE shop.app",
     parse: |cursor| {
         let source = cursor.database()?;
-        let name = cursor.accept("AS").then(|| cursor.name("a name without its server")).transpose()?;
+        let name = cursor.accept("AS").then(|| cursor.database_beside(&source)).transpose()?;
         Ok(Arc::new(DrillDatabase {
             name: name.unwrap_or(format!("{}_drill", source.database.to_lowercase())),
             source,

@@ -36,7 +36,7 @@ pub const CREATE: StatementSpec = StatementSpec {
         let source = Some(cursor.public_text("the database's name at its source, in quotes")?)
             .filter(|name| !name.is_empty());
         let source = source.ok_or_else(|| SqlError::invalid_value("the source's name must not be empty"))?;
-        let like = cursor.accept("LIKE").then(|| cursor.name("a name without its server")).transpose()?;
+        let like = cursor.accept("LIKE").then(|| cursor.database_beside(&name)).transpose()?;
         let major = cursor.accept("MAJOR").then(|| read_major(cursor)).transpose()?;
         let options = cursor.accept("WITH").then(|| read_options(cursor)).transpose()?.unwrap_or_default();
         Ok(Arc::new(CreateImport { name, source, like, major, options }))

@@ -204,7 +204,7 @@ statements! {
     dropped::UNDROP => ALWAYS,
     dropped::PURGE => ALWAYS,
     slots::DROP => DROP_SLOT,
-    imports::CREATE => ALWAYS,
+    imports::CREATE => IMPORT,
     imports::PREPARE => CUTOVER,
     imports::FINISH => CUTOVER,
     imports::CANCEL => CUTOVER,

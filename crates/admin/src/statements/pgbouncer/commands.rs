@@ -61,9 +61,11 @@ fn parse(cursor: &mut TokenCursor<'_>, order: PoolCommand) -> Result<SharedState
         // To PgBouncer's tools, the name that SHOW DATABASES gives is one word.
         Some(AdminToken::Quoted(whole)) if whole.contains('.') => {
             cursor.skip();
-            whole
+            let name = whole
                 .split_once('.')
-                .map(|(server, database)| DatabaseName { server: server.into(), database: database.into() })
+                .map(|(server, database)| DatabaseName { server: server.into(), database: database.into() });
+            cursor.databases.extend(name.clone());
+            name
         }
         Some(_) => Some(cursor.database()?),
     };
