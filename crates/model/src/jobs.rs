@@ -203,6 +203,10 @@ impl JobRecord {
         matches!(self.state, OperationState::Cancelling { .. })
     }
 
+    pub fn is_failed_restore(&self) -> bool {
+        matches!((&self.spec.kind, &self.state), (JobKind::Restore(_), OperationState::Failed(_)))
+    }
+
     pub fn advance(&mut self, update: JobUpdate, now_ms: u64) {
         if !update.items.is_empty() {
             self.failures = 0;

@@ -116,6 +116,10 @@ async fn finish_without_client_and_leader(
     let admin = cluster.admin(victim % 4 + 1).await?;
     let waiting = [("key", point), ("state", "running"), ("error", leader.name.as_str())];
     admin.until_row("SHOW OPERATIONS", &waiting, HEAL_LIMIT).await?;
+    if order == "ROTATE CA" {
+        let (code, refusal) = admin.expect_error(order).await?;
+        ensure!(code == "55006", "a second rotation: {refusal}");
+    }
     let midway = std::fs::read_to_string(cluster.home(victim).join(file))?;
     ensure!(midway != former && midway.contains(former.trim()), "{file} does not have both secrets");
 

@@ -1,9 +1,19 @@
 //! What `SHOW STATUS` says about jobs. Pure.
+//!
+//! An operation that fails is rolled back, and so is no problem. A job is one if it has left its work half done.
 
+use crate::checks::ROTATION_PREFIX;
 use crate::problems::{Problem, ProblemKind, ProblemSubject};
-use quorate_model::PartitionMap;
+use quorate_model::backups::RESTORED_FROM;
+use quorate_model::jobs::{JobItem, JobItemState, JobKind, JobRecord, JobStep};
+use quorate_model::{Feature, OperationState, PartitionMap};
 
 pub fn problems(map: &PartitionMap) -> impl Iterator<Item = Problem> {
+    let restores = map.all_jobs().filter_map(|job| unfinished_restore(map, job));
+    running(map).chain(unfinished_rotations(map)).chain(restores)
+}
+
+fn running(map: &PartitionMap) -> impl Iterator<Item = Problem> {
     map.running_jobs().map(|job| {
         let id = job.id.to_string();
         let subject = ProblemSubject::Operation(id.clone());
@@ -14,4 +24,75 @@ pub fn problems(map: &PartitionMap) -> impl Iterator<Item = Problem> {
         };
         Problem::new(subject, problem)
     })
+}
+
+fn unfinished_rotations(map: &PartitionMap) -> impl Iterator<Item = Problem> {
+    let rotations = [
+        (JobKind::RotateClusterKey, "cluster key", "ROTATE CLUSTER KEY"),
+        (JobKind::RotateRegionKey, "region key", "ROTATE REGION KEY"),
+        (JobKind::RotateCa { certificate: String::new() }, "CA", "ROTATE CA"),
+        (JobKind::RotateAdminPassword, "admin password", "ALTER OPERATOR admin PASSWORD"),
+    ];
+    rotations.into_iter().filter_map(|(kind, secret, statement)| {
+        let name = stopped_rotation(map, &kind)?;
+        let problem =
+            ProblemKind::RotationUnfinished { secret: secret.to_owned(), statement: statement.to_owned() };
+        Some(Problem::new(ProblemSubject::Operation(name), problem))
+    })
+}
+
+/// The id of the rotation that has stopped halfway, or its kind if only its mark is left.
+fn stopped_rotation(map: &PartitionMap, kind: &JobKind) -> Option<String> {
+    // Beside the previous release, a rotation that runs has no record.
+    if !map.supports(Feature::Jobs) || map.running_jobs().any(|job| job.spec.kind.repeats(kind)) {
+        return None;
+    }
+    let begun = map.all_jobs().filter(|job| job.spec.kind.repeats(kind) && job.step != JobStep::Recorded);
+    let stopped = begun.max_by_key(|job| job.id).filter(|job| job.state != OperationState::Done);
+    let is_marked = |secret: &str| map.cluster_settings.contains_key(&format!("{ROTATION_PREFIX}{secret}"));
+    let is_unfinished = match kind {
+        JobKind::RotateClusterKey => is_marked("key"),
+        // The region key is deleted with the last region.
+        JobKind::RotateRegionKey => is_marked("region") && map.regions.key.is_some(),
+        // A CA that is only prepared has the mark too.
+        JobKind::RotateCa { .. } => is_marked("ca") && stopped.is_some(),
+        JobKind::RotateAdminPassword => stopped.is_some(),
+        JobKind::PrepareCa { .. } | JobKind::Restore(_) => false,
+    };
+    is_unfinished.then(|| stopped.map_or_else(|| kind.name().to_owned(), |job| job.id.to_string()))
+}
+
+fn unfinished_restore(map: &PartitionMap, job: &JobRecord) -> Option<Problem> {
+    if !job.is_failed_restore() || map.all_jobs().any(|later| supersedes(map, later, job)) {
+        return None;
+    }
+    let databases = match missing_items(map, job).split_first()? {
+        (first, []) => (*first).to_owned(),
+        (first, others) => format!("{first} and {} more", others.len()),
+    };
+    let problem = ProblemKind::RestoreUnfinished { kind: job.spec.kind.name().to_owned(), databases };
+    Some(Problem::new(ProblemSubject::Operation(job.id.to_string()), problem))
+}
+
+/// Whether `later` has taken up all work of the restore `job`.
+fn supersedes(map: &PartitionMap, later: &JobRecord, job: &JobRecord) -> bool {
+    let kind = &later.spec.kind;
+    let covers = kind.conflicts_with(&job.spec.kind)
+        && (kind.server().is_none() || kind.server() == job.spec.kind.server());
+    let is_repetition = later.id > job.id && covers && later.step != JobStep::Recorded;
+    // A repetition that has failed counts only if it is reported in turn.
+    is_repetition && !(later.is_failed_restore() && missing_items(map, later).is_empty())
+}
+
+fn missing_items<'j>(map: &PartitionMap, job: &'j JobRecord) -> Vec<&'j str> {
+    let is_missing = |item: &JobItem| match item.state {
+        JobItemState::Done | JobItemState::Exists | JobItemState::Skipped | JobItemState::Excluded => false,
+        JobItemState::Unreadable => true,
+        JobItemState::Pending | JobItemState::Begun | JobItemState::Running { .. } | JobItemState::Failed => {
+            // An empty database may have taken the name.
+            let database = map.database_named(&item.server, &item.database);
+            database.is_none_or(|database| map.database_fact(database.id, RESTORED_FROM).is_none())
+        }
+    };
+    job.items.iter().filter(|(_, item)| is_missing(item)).map(|(name, _)| name.as_str()).collect()
 }

@@ -275,6 +275,12 @@ problems! {
     JobRetrying { id: String, kind: String, error: String } = "job_retrying", Degraded, "retrying",
         "Operation {id} ({kind}) tries again after this error: {error}.",
         "Resolve the cause, or stop the operation with `quorate cancel {id}`.";
+    RotationUnfinished { secret: String, statement: String } = "rotation_unfinished", Degraded, "unfinished",
+        "The rotation of the {secret} has stopped halfway, so the former one may still be accepted.",
+        "Remove any cause that `SHOW OPERATIONS` names, and run {statement} again.";
+    RestoreUnfinished { kind: String, databases: String } = "restore_unfinished", Degraded, "failed",
+        "Operation {name} ({kind}) has failed, and has not restored {databases}.",
+        "Find the cause with `quorate wait {name}`, and repeat the restore. To do without that data, run `CANCEL OPERATION {name}`.";
     InTransition { phase: String } = "in_transition", Note, "switching",
         "The database is in the phase {phase}.",
         "If this lasts, look at `SHOW EVENTS`.";

@@ -12,7 +12,8 @@ pub const SPEC: StatementSpec = StatementSpec {
     permission: Permission::OPERATOR,
     syntax: "CANCEL OPERATION id",
     help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions. A rotation, or the \
-        restore of a cluster or server, stops where it is, which takes an admin",
+        restore of a cluster or server, stops where it is, which takes an admin. Cancelling such a restore after it \
+        has failed takes it out of SHOW STATUS",
     example: "CANCEL OPERATION op7",
     parse: |cursor| Ok(Arc::new(CancelOperation { id: cursor.operation()? })),
 };

@@ -3,8 +3,11 @@
 use super::fake::FakeCluster;
 use super::protocol::{admin, port};
 use crate::AdminContext;
+use crate::checks::rotation_mark;
 use crate::jobs::{self, JobContext, JobDecision, JobFailure, JobProgram, JobRequest, driver_task};
-use quorate_model::jobs::{JobCommand, JobItem, JobKind, JobRecord, JobSpec, JobStep, JobUpdate};
+use quorate_model::jobs::{
+    JobCommand, JobItem, JobKind, JobRecord, JobSpec, JobStep, JobUpdate, StoreRestore,
+};
 use quorate_model::*;
 use tokio::sync::mpsc;
 use tokio_postgres::error::SqlState;
@@ -166,4 +169,94 @@ async fn work_without_an_id_is_listed_only_on_request() {
         kinds("SHOW OPERATIONS ALL").await,
         ["rebalance", "remove node", "drain node", "check database", "create database"]
     );
+}
+
+/// Records a job that has ended at this step. A restore has one item left.
+fn record_ended(cluster: &FakeCluster, kind: &JobKind, step: JobStep, state: OperationState) -> OperationId {
+    let spec = Box::new(Extensible(JobSpec { kind: kind.clone(), ..JobSpec::default() }));
+    let begun = cluster.apply(Command::Job(JobCommand::Begin { spec, now_ms: 0 }));
+    let Ok(CommandResult::Job(id)) = begun else { panic!("{begun:?}") };
+    let by = cluster.map().job(id).unwrap().current_attempt();
+    let item = (step == JobStep::RestoreDatabases).then(|| ("shop.app".to_owned(), JobItem::default()));
+    let update = JobUpdate { step: Some(step), items: item.into_iter().collect(), ..JobUpdate::ended(state) };
+    let update = Box::new(Extensible(update));
+    cluster.apply(Command::Job(JobCommand::Advance { by, update, now_ms: 0 })).unwrap();
+    id
+}
+
+fn failure() -> OperationState {
+    OperationState::Failed("n3 is down".to_owned())
+}
+
+fn reported(cluster: &FakeCluster) -> Vec<String> {
+    let map = cluster.map();
+    jobs::problems(&map).map(|problem| format!("{} {}", problem.subject.name(), problem.code())).collect()
+}
+
+#[tokio::test]
+async fn a_rotation_that_stops_halfway_is_a_problem_until_one_ends() {
+    for (kind, secret) in [
+        (JobKind::RotateClusterKey, Some("key")),
+        (JobKind::RotateCa { certificate: "new".to_owned() }, Some("ca")),
+        (JobKind::RotateAdminPassword, None),
+    ] {
+        let cluster = FakeCluster::new();
+        let mark = |statement: &'static str| {
+            if let Some(secret) = secret {
+                cluster.apply(rotation_mark(secret, statement)).unwrap();
+            }
+        };
+        record_ended(&cluster, &kind, JobStep::Recorded, failure());
+        assert!(reported(&cluster).is_empty());
+        mark("ROTATE");
+        for state in [failure(), OperationState::Cancelled] {
+            let id = record_ended(&cluster, &kind, JobStep::UseSecret, state);
+            record_ended(&cluster, &kind, JobStep::Recorded, failure());
+            assert_eq!(reported(&cluster), [format!("{id} rotation_unfinished")]);
+        }
+        mark("");
+        record_ended(&cluster, &kind, JobStep::CleanUp, OperationState::Done);
+        // A CA that is only prepared is no problem.
+        cluster.apply(rotation_mark("ca", "ROTATE CA")).unwrap();
+        assert!(reported(&cluster).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_restore_that_lacks_databases_is_a_problem_until_it_is_repeated_or_given_up() {
+    let port = port().await;
+    let client = admin(&port).await;
+    let cluster = &port.cluster;
+    let whole = JobKind::Restore(StoreRestore::default());
+    let part = JobKind::Restore(StoreRestore { server: Some("inn".to_owned()), ..StoreRestore::default() });
+    let first = record_ended(cluster, &whole, JobStep::RestoreDatabases, failure());
+    record_ended(cluster, &whole, JobStep::Recorded, failure());
+    record_ended(cluster, &part, JobStep::RestoreDatabases, OperationState::Done);
+    assert_eq!(reported(cluster), [format!("{first} restore_unfinished")]);
+    let second = record_ended(cluster, &whole, JobStep::RestoreDatabases, failure());
+    assert_eq!(reported(cluster), [format!("{second} restore_unfinished")]);
+    client.batch_execute(&format!("CANCEL OPERATION {second}")).await.unwrap();
+    assert!(reported(cluster).is_empty());
+}
+
+#[tokio::test]
+async fn the_later_of_two_simultaneous_rotations_of_the_ca_is_refused() {
+    let cluster = FakeCluster::new();
+    let context: &FakeCluster = &cluster;
+    let notices = mpsc::channel(1).0;
+    let kind = |certificate: &str| JobKind::RotateCa { certificate: certificate.to_owned() };
+    let request = |certificate: &str| JobRequest { kind: kind(certificate), key: None, secret: None };
+    // Both statements have found no rotation, and made a CA each.
+    let first = jobs::run(context, &TestJob::Succeeds, request("first"), &notices);
+    let others = async {
+        until(context, OperationId(1), |_| true).await;
+        let second = jobs::run(context, &TestJob::Succeeds, request("second"), &notices).await;
+        assert_eq!(second.unwrap_err().code, "55006");
+        let third = jobs::await_turn(context, &kind(""), &notices).await;
+        assert_eq!(third.unwrap_err().code, "55006");
+        driver_task(cluster.clone(), OperationId(1), Box::new(TestJob::Succeeds)).await;
+    };
+    let (first, ()) = tokio::join!(first, others);
+    assert_eq!(first.unwrap().spec.kind, kind("first"));
+    assert_eq!(cluster.map().all_jobs().count(), 1);
 }

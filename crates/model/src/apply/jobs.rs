@@ -65,6 +65,12 @@ impl PartitionMap {
         now_ms: u64,
     ) -> Result<CommandResult, CommandError> {
         let job = self.job_mut(id)?;
+        // The admin gives up the databases that are missing. The job keeps its error.
+        if job.is_failed_restore() {
+            job.state = OperationState::Cancelled;
+            job.updated_ms = now_ms;
+            return Ok(CommandResult::Job(id));
+        }
         if job.state != OperationState::Running {
             let reason =
                 if job.is_cancelling() { "it is being cancelled already" } else { "it has already ended" };
