@@ -6,6 +6,7 @@
 //! it, and a few with a stale password would take all turns.
 
 use quorate_model::ServerId;
+use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -67,8 +68,8 @@ pub struct LoginFailures {
 }
 
 fn pause(failures: u32, free: u32) -> Duration {
-    let doubled = |times| FIRST_PAUSE.saturating_mul(2u32.saturating_pow(times)).min(LONGEST_PAUSE);
-    failures.checked_sub(free).map_or(Duration::ZERO, doubled)
+    let backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+    failures.checked_sub(free).map_or(Duration::ZERO, |extra| backoff.delay_after(extra + 1))
 }
 
 impl LoginFailures {

@@ -4,12 +4,13 @@
 
 use quorate_model::backups::ArchiveId;
 use quorate_model::{Lsn, ReplicaId, Timeline};
+use quorate_tasks::Backoff;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Beyond the policy's interval, before another standby gets the log. It doubles while neither catches up, because
 /// then the store is slow, and two would only share it.
-const FIRST_PATIENCE_MS: u64 = 3_000;
-const LONGEST_PATIENCE_MS: u64 = 300_000;
+const PATIENCE: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(300));
 /// A job whose standby is silent for this long may be begun by another.
 const CHORE_SILENCE_MS: u64 = 30_000;
 /// For this long after a gap, every replica keeps what it has of it, so that the other standby can fill it.
@@ -145,7 +146,7 @@ impl Assignments {
     ) -> bool {
         let wanted = (self.wanted_ms > self.proved_ms).then_some(self.wanted_ms);
         let since_ms = self.waiting.map(|(_, since_ms)| since_ms).or(wanted);
-        let patience_ms = (FIRST_PATIENCE_MS << self.handovers.min(16)).min(LONGEST_PATIENCE_MS) + rpo_ms;
+        let patience_ms = PATIENCE.delay_after(self.handovers + 1).as_millis() as u64 + rpo_ms;
         let is_late =
             since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms.max(self.handed_ms)) > patience_ms);
         if self.holder != Some(asker) && follows(asker) && (is_late || !self.holder.is_some_and(follows)) {

@@ -6,7 +6,9 @@ use crate::observations::Observations;
 use crate::planner::{PlanScope, plan};
 use crate::settings::FleetSettings;
 use quorate_model::{Command, DatabaseId, FleetCommand, NodeId, PartitionMap};
+use quorate_tasks::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// How often the nodes are asked while nothing is to do. Sooner if the quiet time is shorter.
 const LOOK_EVERY_MS: u64 = 10_000;
@@ -19,6 +21,7 @@ const SMOOTHING_MS: f64 = 600_000.0;
 /// A switchover, a move, and one repetition of each run without a pause.
 const FREE_STEPS: u32 = 4;
 const LONGEST_PAUSE_S: u64 = 300;
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(LONGEST_PAUSE_S));
 /// A plan of which nothing has run for this long is dropped, so that it does not keep the next one out.
 const PLAN_PATIENCE_MS: u64 = 600_000;
 
@@ -96,8 +99,9 @@ impl FleetReconciler {
         for database in steps.iter().filter_map(|(database, _)| *database) {
             let (count, due_ms) = self.taken.entry(database).or_default();
             *count += 1;
-            let pause_s = count.checked_sub(FREE_STEPS).map_or(0, |extra| 2u64.saturating_pow(extra));
-            *due_ms = elapsed_ms + 1_000 * pause_s.min(LONGEST_PAUSE_S);
+            let pause_s =
+                count.checked_sub(FREE_STEPS).map_or(0, |extra| PAUSES.delay_after(extra + 1).as_secs());
+            *due_ms = elapsed_ms + 1_000 * pause_s;
         }
         if elapsed_ms - self.plan_moved_ms > PLAN_PATIENCE_MS {
             return vec![(
