@@ -72,7 +72,7 @@ impl From<tokio_postgres::Error> for ArchiveError {
 pub(crate) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> {
-    joined(tokio::task::spawn_blocking(move || {
+    joined(quorate_tasks::spawn_blocking(move || {
         let result = work();
         quorate_clock::background::pace();
         result

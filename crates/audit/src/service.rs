@@ -80,7 +80,7 @@ async fn search(state: &Arc<AuditState>, mut query: AuditQuery) -> io::Result<Au
     query.since_ms = query.since_ms.max(state.limits().oldest_ms(unix_ms()));
     let index = state.with_store(|store| Ok(store.index.clone())).await?;
     let directory = state.parts.directory.clone();
-    let mut page = tokio::task::spawn_blocking(move || store::search(&directory, &index, &query)).await?;
+    let mut page = quorate_tasks::spawn_blocking(move || store::search(&directory, &index, &query)).await?;
     if !is_written {
         page.gaps.push("its latest records are not written yet".to_owned());
     }

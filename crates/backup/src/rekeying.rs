@@ -41,7 +41,7 @@ impl Backups {
                 }
                 Ok((Vec::from_iter(pairs), closed))
             };
-            let rewrapped = tokio::task::spawn_blocking(rewrap).await.map_err(|error| error.to_string())?;
+            let rewrapped = quorate_tasks::spawn_blocking(rewrap).await.map_err(|error| error.to_string())?;
             let (pairs, closed) = rewrapped.map_err(|error| error.to_string())?;
             for some in pairs.chunks(ARCHIVES_AT_ONCE) {
                 self.0.propose(BackupCommand::Rekey(some.to_vec()), None).await?;

@@ -128,7 +128,7 @@ impl RegionFeed {
         let state = node.replica_state(&map.databases[&instance.database()], hello.replica);
         let LogIdentity { major, system, segments, .. } = instance.log_identity().await.ok()?;
         let (newest, directory) = (instance.newest_timeline().await.ok()?, instance.paths().wal());
-        let own = tokio::task::spawn_blocking(move || LocalLog::open(directory, segments, newest))
+        let own = quorate_tasks::spawn_blocking(move || LocalLog::open(directory, segments, newest))
             .await
             .ok()?
             .ok()?;

@@ -159,7 +159,8 @@ pub async fn wal(
         let history = (timeline != request.timeline).then(|| log.timelines.file(timeline));
         Ok((history, bytes.is_empty() && at < to, codec::encode("WAL", &bytes, None)?))
     };
-    let (history, is_gone, bytes) = tokio::task::spawn_blocking(read).await.map_err(later)?.map_err(later)?;
+    let (history, is_gone, bytes) =
+        quorate_tasks::spawn_blocking(read).await.map_err(later)?.map_err(later)?;
     (node.parts.count)(database.server, UsageCounter::GeoWalBytes, bytes.len() as u64);
     // After the WAL, so that it is not older.
     let roles = node.map().tenants.roles.get(&database.server).map_or(0, |roles| roles.version);
@@ -238,7 +239,7 @@ pub async fn list(
     });
     let files = archive.store.list_as(folder, after, usize::MAX, row).await.map_err(later)?;
     let pack = move || codec::encode("a listing", &serde_json::to_vec(&files).unwrap_or_default(), None);
-    Ok(tokio::task::spawn_blocking(pack).await.map_err(later)?.map_err(later)?.into())
+    Ok(quorate_tasks::spawn_blocking(pack).await.map_err(later)?.map_err(later)?.into())
 }
 
 #[cfg(test)]

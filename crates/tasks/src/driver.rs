@@ -249,11 +249,13 @@ pub fn spawn_once_on<T: Send + 'static>(
 
 /// Records a panic of `work` under `name`, and lets it unwind further. For work that a `JoinSet` or a thread runs.
 pub fn once<F: Future>(name: &'static str, work: F) -> impl Future<Output = F::Output> {
-    AssertUnwindSafe(work).catch_unwind().map(move |outcome| {
-        outcome.unwrap_or_else(|payload| {
-            registry::record_panic(name, &*payload);
-            std::panic::resume_unwind(payload)
-        })
+    AssertUnwindSafe(work).catch_unwind().map(move |outcome| output_or_unwind(name, outcome))
+}
+
+fn output_or_unwind<T>(name: &'static str, outcome: std::thread::Result<T>) -> T {
+    outcome.unwrap_or_else(|payload| {
+        registry::record_panic(name, &*payload);
+        std::panic::resume_unwind(payload)
     })
 }
 
@@ -265,6 +267,15 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
         // The runtime is shutting down, and is about to drop the caller.
         Err(_) => pending().await,
     }
+}
+
+/// Starts blocking work whose caller survives its panic, or does not wait. The panic is recorded under the name of the
+/// calling task, if there is one.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let name = CURRENT.try_with(|entry| entry.description.name).unwrap_or("tasks.blocking_work");
+    tokio::task::spawn_blocking(move || {
+        output_or_unwind(name, std::panic::catch_unwind(AssertUnwindSafe(work)))
+    })
 }
 
 /// Hides the types of a task's state and function, so that the driver is compiled once.

@@ -17,7 +17,8 @@ mod trigger;
 pub use backoff::{Backoff, seed_jitter};
 pub use current::{TaskRun, begin_run, progress, report_failure, report_success, waiting};
 pub use driver::{
-    NextRun, Task, TaskError, TaskFuture, TaskResult, once, run_blocking, spawn_once, spawn_once_on,
+    NextRun, Task, TaskError, TaskFuture, TaskResult, once, run_blocking, spawn_blocking, spawn_once,
+    spawn_once_on,
 };
 pub use keyed::KeyedTasks;
 pub use queue::{MAX_WAITING_WORK, WorkKind, WorkLimits, WorkLoad, WorkQueue, WorkQueueFull, WorkTicket};

@@ -177,3 +177,9 @@ async fn the_end_of_a_round_does_not_hide_its_failure() {
     pass(2).await;
     assert_eq!(status("rounds").last_result, Some(Ok(())));
 }
+
+#[tokio::test]
+async fn a_panic_of_blocking_work_is_recorded() {
+    assert!(spawn_blocking::<()>(|| panic!("on a thread")).await.is_err());
+    assert!(panics().iter().any(|panic| panic.last_message == "on a thread"));
+}

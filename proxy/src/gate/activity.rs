@@ -96,7 +96,7 @@ impl Gate {
         match self.cpu_treatment.lock().clone() {
             CpuTreatment::Group(_) if !joins_group => {}
             CpuTreatment::Group(group) => {
-                drop(tokio::task::spawn_blocking(move || cgroup::join(&group, pid)))
+                drop(quorate_tasks::spawn_blocking(move || cgroup::join(&group, pid)))
             }
             CpuTreatment::Nicer(0) => {}
             CpuTreatment::Nicer(more) => drop(process::set_niceness(pid, more)),

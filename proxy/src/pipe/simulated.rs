@@ -40,6 +40,6 @@ pub(crate) fn instances() -> Option<&'static dyn MemoryInstances> {
 pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match instances() {
         Some(_) => Some(work()),
-        None => tokio::task::spawn_blocking(work).await.ok(),
+        None => quorate_tasks::spawn_blocking(work).await.ok(),
     }
 }

@@ -213,7 +213,7 @@ struct DiskRounds {
 impl DiskRounds {
     async fn run(&self) -> TaskResult {
         let watched = self.watched.clone();
-        let mut looking = tokio::task::spawn_blocking(move || watched.lock().sample());
+        let mut looking = quorate_tasks::spawn_blocking(move || watched.lock().sample());
         // Counts intervals rather than time, so that a suspended daemon does not blame the disk.
         let mut silent = 0;
         let looked = loop {

@@ -153,6 +153,6 @@ impl PromiseStore for PromiseFile {
             let _turn = turn;
             file.write(epoch)
         };
-        tokio::task::spawn_blocking(write).await?
+        quorate_tasks::spawn_blocking(write).await?
     }
 }

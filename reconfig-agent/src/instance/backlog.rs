@@ -64,7 +64,7 @@ impl Instance {
             let log = segments(&directory).ok()?;
             Some(Lsn(log.number_of_file(&name)? * log.round_up(Lsn(1)).0))
         };
-        tokio::task::spawn_blocking(find).await.ok()?
+        quorate_tasks::spawn_blocking(find).await.ok()?
     }
 
     /// Reads on in the backlog of a standby that lags, so that a fence has little left to read.

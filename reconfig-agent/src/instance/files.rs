@@ -12,7 +12,7 @@ pub async fn blocking<T: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> Result<T, InstanceError> + Send + 'static,
 ) -> Result<T, InstanceError> {
-    match tokio::task::spawn_blocking(work).await {
+    match quorate_tasks::spawn_blocking(work).await {
         Ok(result) => result,
         Err(_) => Err(InstanceError::Lost { what }),
     }

@@ -59,7 +59,7 @@ impl Postgres {
             all.retain(|name| !fixed.contains(name));
             all
         };
-        let listed = tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(list)).await;
+        let listed = tokio::time::timeout(DEADLINE, quorate_tasks::spawn_blocking(list)).await;
         listed.ok().and_then(Result::ok).unwrap_or_default()
     }
 
@@ -79,7 +79,7 @@ impl Postgres {
             )
         };
         let (known, user): (BTreeSet<String>, _) =
-            tokio::task::spawn_blocking(list).await.map_err(|error| failed(&error))?;
+            quorate_tasks::spawn_blocking(list).await.map_err(|error| failed(&error))?;
         let user = user.map_err(|error| failed(&error))?;
         if let Some(name) =
             values.keys().find(|name| !self.installations().any(|found| found.has_parameter(name)))

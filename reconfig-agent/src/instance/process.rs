@@ -216,7 +216,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
                 session = None;
                 if log_bytes > Some(2 * LOG_LIMIT_BYTES) {
                     let log = inner.paths.log.clone();
-                    tokio::task::spawn_blocking(move || free_start_of_log(&log));
+                    quorate_tasks::spawn_blocking(move || free_start_of_log(&log));
                 }
             }
             spawn_once("instance.admit_roles", admit_new_roles(inner.clone()));

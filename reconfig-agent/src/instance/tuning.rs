@@ -203,7 +203,7 @@ impl Inner {
                 serde_json::to_string(&tuning.started).unwrap_or_default(),
             );
             // If it is lost, a failed start falls back to the defaults.
-            tokio::task::spawn_blocking(move || files::replace(&path, &text, Durability::Volatile, None));
+            quorate_tasks::spawn_blocking(move || files::replace(&path, &text, Durability::Volatile, None));
         }
     }
 }

@@ -15,7 +15,8 @@ pub(super) async fn until_unwritten(directory: &Path, limit: Duration, on_write:
     loop {
         sleep(limit / LOOKS_PER_LIMIT).await;
         let directory = directory.to_owned();
-        let newest = tokio::task::spawn_blocking(move || last_write(&directory, DEPTH)).await.ok().flatten();
+        let newest =
+            quorate_tasks::spawn_blocking(move || last_write(&directory, DEPTH)).await.ok().flatten();
         if newest != last {
             last = newest;
             written_at = Instant::now();

@@ -120,7 +120,7 @@ impl AdminServer {
                 let (login, replaced) = self.login.borrow().clone();
                 let (caller, verifier) = login.identify(&map, &user, Some(address));
                 let turn = self.hashing.clone().acquire_owned().await;
-                let check = tokio::task::spawn_blocking(move || {
+                let check = quorate_tasks::spawn_blocking(move || {
                     let _turn = turn;
                     // The time grows with the length.
                     password.len() <= MAX_PASSWORD_BYTES && verifier.accepts(&password)

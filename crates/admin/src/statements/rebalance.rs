@@ -119,7 +119,7 @@ impl AdminStatement for Rebalance {
         }
 
         let (seen, shared) = (observe(session.context.as_ref(), &map).await, map.clone());
-        let planning = tokio::task::spawn_blocking(move || {
+        let planning = quorate_tasks::spawn_blocking(move || {
             let mut layout = Layout::of(&shared, &seen);
             let (before, steps) = (layout.clone(), plan(&mut layout, scope));
             (before.describe(&steps), steps, layout.leftovers(scope))

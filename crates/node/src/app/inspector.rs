@@ -20,13 +20,12 @@ use quorate_model::{InstanceRole, NodeId, ReplicaId};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::instance::Instance;
 use quorate_ring::port_check::{self, PortCheckNonce};
-use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult};
+use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, spawn_blocking};
 use quorate_throttle::process;
 use quorate_transport::Protocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -73,7 +73,7 @@ impl NodeService {
             self.jobs.map.last_known().job_in_attempt(by).map_err(|error| error.to_string())?;
         }
         let users = self.secrets.clone();
-        let done = tokio::task::spawn_blocking(move || steps::carry_out(&users, step)).await;
+        let done = quorate_tasks::spawn_blocking(move || steps::carry_out(&users, step)).await;
         done.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))
     }
 }

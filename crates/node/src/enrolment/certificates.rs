@@ -163,12 +163,12 @@ impl CertificateKeeper {
 
     async fn unusable_for_clients(&self) -> Option<String> {
         let tls = self.client_tls.clone()?;
-        tokio::task::spawn_blocking(move || tls.unusable_change()).await.ok()?
+        quorate_tasks::spawn_blocking(move || tls.unusable_change()).await.ok()?
     }
 
     async fn reload(&self, loaded: &Notify) -> anyhow::Result<()> {
         let identity = self.link.identity.clone();
-        if tokio::task::spawn_blocking(move || identity.reload()).await?? {
+        if quorate_tasks::spawn_blocking(move || identity.reload()).await?? {
             loaded.notify_one();
             let until = iso8601(self.link.identity.certificate().not_after * 1000);
             tracing::info!(until, "this node uses a new certificate");
@@ -191,7 +191,7 @@ impl CertificateKeeper {
              your own, replace node.pem in tls_dir",
         )?;
         let directory = self.tls_dir.clone();
-        Ok(tokio::task::spawn_blocking(move || authority::replace_certificate(&directory, &pem, None))
+        Ok(quorate_tasks::spawn_blocking(move || authority::replace_certificate(&directory, &pem, None))
             .await??)
     }
 
@@ -247,7 +247,7 @@ impl CertificateKeeper {
     async fn move_authority_key(&self, holders: &BTreeSet<NodeId>) -> anyhow::Result<()> {
         let directory = self.tls_dir.clone();
         // A damaged key is replaced like a missing one.
-        let has_key = tokio::task::spawn_blocking(move || Authority::load(&directory).is_ok()).await?;
+        let has_key = quorate_tasks::spawn_blocking(move || Authority::load(&directory).is_ok()).await?;
         match (holders.contains(&self.link.identity.node()), has_key) {
             (true, false) => {
                 let nodes = self.link.directory.addresses().into_keys().collect();
@@ -273,7 +273,7 @@ impl CertificateKeeper {
 
     async fn write(&self, file: &'static str, pem: String, secrecy: Secrecy) -> anyhow::Result<()> {
         let directory = self.tls_dir.clone();
-        Ok(tokio::task::spawn_blocking(move || authority::write(&directory, file, &pem, secrecy)).await??)
+        Ok(quorate_tasks::spawn_blocking(move || authority::write(&directory, file, &pem, secrecy)).await??)
     }
 }
 

@@ -158,7 +158,7 @@ impl EnrolmentService {
                 key,
             ))
         };
-        let loaded = tokio::task::spawn_blocking(load).await.ok().flatten();
+        let loaded = quorate_tasks::spawn_blocking(load).await.ok().flatten();
         loaded.ok_or_else(|| Unavailable("this node does not have the authority's key".to_owned()))
     }
 }

@@ -73,7 +73,7 @@ impl Restarter {
 
     async fn inspect(&self) -> InstalledPrograms {
         let pg_bin = self.pg_bin.clone();
-        let locate = tokio::task::spawn_blocking(move || Postgres::locate(pg_bin.as_deref()));
+        let locate = quorate_tasks::spawn_blocking(move || Postgres::locate(pg_bin.as_deref()));
         let postgres = async {
             let found = tokio::time::timeout(INSPECTION_LIMIT, locate).await??;
             anyhow::Ok(versions(found?.as_ref()))

@@ -7,6 +7,7 @@ use crate::identity::Identity;
 use crate::message::Preface;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
+use quorate_tasks::spawn_once;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread::ThreadId;
@@ -63,7 +64,7 @@ impl StreamPool {
             former.retire();
         }
         let me = identity.node();
-        tokio::spawn(async move {
+        spawn_once("transport.stream_connection", async move {
             let error = drive(&connection, None).await;
             tracing::debug!(node = %me, peer = %node, %error, "a connection for streams ended");
         });

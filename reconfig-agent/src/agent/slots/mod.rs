@@ -190,7 +190,7 @@ impl SlotKeeper {
         }
         if has_slots.is_none() {
             let at_rest = instance.clone();
-            *has_slots = Some(tokio::task::spawn_blocking(move || at_rest.has_logical_slots()).await?);
+            *has_slots = Some(quorate_tasks::spawn_blocking(move || at_rest.has_logical_slots()).await?);
         }
         if *has_slots == Some(true)
             && let Err(error) = drop_all(replica, instance).await
@@ -313,5 +313,5 @@ async fn drop_all(replica: &LocalReplica, instance: &Instance) -> Result<(), Hos
         session.drop_slot(name).await?;
     }
     let instance = instance.clone();
-    Ok(tokio::task::spawn_blocking(move || instance.remove_staged_files()).await??)
+    Ok(quorate_tasks::spawn_blocking(move || instance.remove_staged_files()).await??)
 }

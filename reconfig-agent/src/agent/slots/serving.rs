@@ -5,9 +5,9 @@ use crate::agent::Agent;
 use crate::agent::host::HostError;
 use crate::protocol::{AnchorRequest, IncomingAnchor};
 use quorate_model::{NodeId, ReplicaId};
+use quorate_tasks::spawn_blocking;
 use quorate_transport::{Protocol, Replied};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// A voter that has not come back after this time no longer keeps the next one from restarting.

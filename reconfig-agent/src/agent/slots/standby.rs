@@ -11,12 +11,12 @@ use crate::protocol::{
 };
 use quorate_model::settings::COPY_RATE;
 use quorate_model::{Database, Epoch};
+use quorate_tasks::spawn_blocking;
 use quorate_tasks::waiting;
 use quorate_transport::{Request, TypedCalls};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);

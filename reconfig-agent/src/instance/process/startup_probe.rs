@@ -59,7 +59,7 @@ async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSessio
 
 async fn is_ready(inner: &Inner, pid: u32) -> bool {
     let path = inner.paths.data.join("postmaster.pid");
-    let text = tokio::task::spawn_blocking(move || no_links::read_text(&path).unwrap_or_default());
+    let text = quorate_tasks::spawn_blocking(move || no_links::read_text(&path).unwrap_or_default());
     let text = text.await.unwrap_or_default();
     let line = |number: usize| text.lines().nth(number - 1).map(str::trim);
     // The file may still be that of a crashed predecessor.

@@ -14,7 +14,7 @@ use super::telemetry::{self, TunnelEnd};
 use connection::serve_standby;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
-use quorate_tasks::{Task, begin_run};
+use quorate_tasks::{Task, begin_run, once};
 use quorate_transport::{LocalStream, PeerStream, Peers};
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -373,10 +373,10 @@ async fn accept(
                 };
                 let serving = serve_standby(shared.clone(), connection);
                 let stop = stop.clone();
-                tasks.spawn(async move {
+                tasks.spawn(once("tunnel.serve_standby", async move {
                     let _permit = permit;
                     let _ = stop.run_until_cancelled(serving).await;
-                });
+                }));
             }
             Err(error) => {
                 let (database, replica) = (shared.database, shared.replica);

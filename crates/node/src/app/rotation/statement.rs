@@ -91,5 +91,5 @@ async fn next_ca(context: &dyn AdminContext, statuses: &NodeStatuses) -> Result<
         let content = new.certificate_pem().to_owned() + &new.key_pem();
         authority::write(&directory, NEXT_CA_FILE, &content, Secrecy::Secret).map(|()| new)
     };
-    tokio::task::spawn_blocking(load_or_make).await.map_err(stopped)?.map_err(stopped)
+    quorate_tasks::spawn_blocking(load_or_make).await.map_err(stopped)?.map_err(stopped)
 }
