@@ -231,6 +231,9 @@ impl<'a> PrimaryWatcher<'a> {
             "asleep" => {
                 "A wake needs a majority of the nodes, room in awake_memory, and its turn; see SHOW STATUS and SHOW DATABASES on the admin port."
             }
+            "waking" => {
+                "The wake goes on, and keeps its place in the nodes' work queues. Retry the request after 10 seconds; see SHOW REPLICAS on the admin port."
+            }
             "quorum lost" => {
                 "Too many of its replicas are lost; see SHOW REPLICAS on the admin port, and bring their nodes back."
             }

@@ -153,7 +153,14 @@ fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> 
 /// An incumbent gets longer, because its re-election disturbs no session. A restarted incumbent gets longest,
 /// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
 /// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
-fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> BTreeSet<ReplicaId> {
+///
+/// That longest wait does not count a start's time in the work queue, except for a secondary that commits do not need:
+/// clients would wait for nothing, and it joins when it runs.
+pub(super) fn awaited(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> BTreeSet<ReplicaId> {
     let incumbent = database.current.primary;
     let waited = view.now_ms.saturating_sub(progress.entered_ms);
     let trigger = progress.trigger.as_ref();
@@ -182,12 +189,16 @@ fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress)
                 view.report(*r).map(|x| &x.run),
                 Some(RunState::Starting | RunState::Running | RunState::Impaired(_)) | None
             );
+            let is_spare = *r != incumbent && !is_leaving_region && others >= database.current.k as usize;
+            let has_start_pending = view.report(*r).is_some_and(|report| report.run == RunState::Starting);
+            let waited_for_start =
+                if has_start_pending && !is_spare { waited.min(view.since_progress([*r])) } else { waited };
             if trigger.is_some_and(|t| t.restart) && members.contains(r) && starting {
-                return waited < view.timers.restart_patience;
+                return waited_for_start < view.timers.restart_patience;
             }
             // A replica that has not told its position would be seeded anew after the switch.
             if *r == incumbent && is_needed || is_leaving_region && members.contains(r) {
-                return waited < view.timers.restart_patience;
+                return waited_for_start < view.timers.restart_patience;
             }
             if *r == incumbent {
                 return !answered && waited < view.timers.incumbent_grace;

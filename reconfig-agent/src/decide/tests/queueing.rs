@@ -85,3 +85,19 @@ fn a_queued_replica_is_not_replaced() {
         });
     }
 }
+
+#[test]
+fn an_election_waits_for_the_queued_starts_that_it_needs() {
+    for restart in [false, true] {
+        let world = World::new(3);
+        let current = &world.db().current;
+        let needed = if restart { *current.voters.first().unwrap() } else { current.primary };
+        let mut progress = TermProgress::new(world.db().epoch.term());
+        progress.trigger =
+            Some(Trigger { restart, ..Trigger::new(String::new(), world.me, current.primary) });
+        let limit_ms = world.timers.restart_patience;
+        assert_counts_from_progress(world, RunState::Starting, limit_ms, |world, view| {
+            !failover::awaited(view, world.db(), &progress).contains(&needed)
+        });
+    }
+}
