@@ -26,7 +26,7 @@ use quorate_model::usage::UsageCounter;
 use quorate_model::{Lsn, NodeId, Timeline};
 use quorate_reconfig_agent::instance::{Instance, LogIdentity, PostmasterState};
 use quorate_reconfig_agent::tunnel::{TunnelHandshake, TunnelReply};
-use quorate_tasks::report_success;
+use quorate_tasks::{report_success, waiting};
 use quorate_transport::{PeerStream, StreamHandler, decode, encode, write_frame};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +61,7 @@ impl StreamHandler for FollowHandler {
             write_frame(&mut stream, &encode(&TunnelReply::Accepted)).await.ok()?;
             Standby::new(stream).serve(&feed).await.ok()
         };
+        let serve = waiting("the other region", serve.boxed());
         // The tunnel tries again.
         replica_task::run("geo.feed_replica", replica, &self.0.runtime, serve.boxed()).await;
     }

@@ -24,7 +24,7 @@ use quorate_archive::store::{ArchiveStore, ListedFile, StoreReader};
 use quorate_model::backups::settings::NONE;
 use quorate_model::{CopyProgress, Database, DatabaseId, PartitionMap, ServerId, SettingOwner, settings};
 use quorate_reconfig_agent::instance::{Instance, RegionSeeder};
-use quorate_tasks::Backoff;
+use quorate_tasks::{Backoff, waiting};
 use quorate_transport::Request;
 use std::path::Path;
 use std::sync::Arc;
@@ -253,7 +253,7 @@ impl RegionSeeder for ArchiveSeeder {
                         Err(_) => {}
                     }
                 }
-                backoff.wait().await;
+                waiting("the other region", backoff.wait()).await;
             }
         };
         let seeded = replica_task::run("geo.seed", replica, &self.0.runtime, seed.boxed()).await;
@@ -292,7 +292,7 @@ async fn lay_out(
     progress: &watch::Sender<CopyProgress>,
 ) -> Result<(), SeedFailure> {
     let offer = remote.offer().await.map_err(SeedFailure::Link)?;
-    let open = match remote.open(&offer, true, SEED_PATIENCE).await {
+    let open = match waiting("the other region", remote.open(&offer, true, SEED_PATIENCE)).await {
         Err(ArchiveError::Missing(_)) => None,
         open => open?,
     };
@@ -300,6 +300,7 @@ async fn lay_out(
     state.wal.lock().trouble = None;
     let _place = remote.node.parts.agent.place_for_seed(instance.replica()).await;
     let catalogue = branch.catalogue_for(&RestoreTarget::Latest).await?;
+    quorate_tasks::progress();
     // No gap follows it.
     let end = catalogue.runs.last().and_then(|run| run.bases.iter().map(|base| base.end).max());
     let found = plan(&catalogue, &RestoreTarget::Lsn(end.ok_or(SeedFailure::NoBase)?))
@@ -316,6 +317,7 @@ async fn lay_out(
             let RestoreProgress { total_bytes, written_bytes } = *seen.borrow_and_update();
             let elapsed_ms = began.elapsed().as_millis() as u64;
             progress.send_replace(CopyProgress { done_bytes: written_bytes, total_bytes, elapsed_ms });
+            quorate_tasks::progress();
         }
         std::future::pending().await
     };

@@ -153,6 +153,17 @@ impl Task {
         TaskFuture::new(registration, self.stop, Box::pin(runs))
     }
 
+    /// Lists one long step of another task while it runs, so that the step can be stuck on its own. The step has no
+    /// triggers and no stop, and its panic is its caller's.
+    pub async fn step<T>(self, work: BoxFuture<'_, T>) -> T {
+        let registration = TaskRegistration::new(self.description);
+        let run = async {
+            let _run = begin_run();
+            with_planted_faults(&registration.entry, work).await
+        };
+        CURRENT.scope(registration.entry.clone(), run).await
+    }
+
     /// Supervises a loop that cannot be restarted. If it panics or returns before it is [stopped](Task::until), the
     /// daemon [exits](crate::critical_end). The loop marks its rounds with [`begin_run`].
     pub fn critical(self, work: impl Future<Output = ()> + Send + 'static) -> TaskFuture {
@@ -347,17 +358,18 @@ fn record_failure(entry: &TaskEntry, error: String) {
 }
 
 async fn catch_panic<T>(entry: &TaskEntry, work: impl Future<Output = T>) -> Result<T, TaskError> {
-    let with_faults = async {
-        let work = std::pin::pin!(work);
-        tokio::select! {
-            biased;
-            () = entry.on_planted.notified() => suffer_planted_fault(entry).await,
-            output = work => output,
-        }
-    };
-    AssertUnwindSafe(with_faults).catch_unwind().await.map_err(|payload| {
+    AssertUnwindSafe(with_planted_faults(entry, work)).catch_unwind().await.map_err(|payload| {
         TaskError(format!("panic: {}", registry::record_panic(entry.description.name, &*payload)))
     })
+}
+
+async fn with_planted_faults<T>(entry: &TaskEntry, work: impl Future<Output = T>) -> T {
+    let work = std::pin::pin!(work);
+    tokio::select! {
+        biased;
+        () = entry.on_planted.notified() => suffer_planted_fault(entry).await,
+        output = work => output,
+    }
 }
 
 async fn suffer_planted_fault<T>(entry: &TaskEntry) -> T {

@@ -183,3 +183,18 @@ async fn a_panic_of_blocking_work_is_recorded() {
     assert!(spawn_blocking::<()>(|| panic!("on a thread")).await.is_err());
     assert!(panics().iter().any(|panic| panic.last_message == "on a thread"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_step_is_stuck_only_without_progress() {
+    let work = async {
+        for _ in 0..5 {
+            progress();
+            pass(100).await;
+            assert_eq!(status("step").health, TaskHealth::Ok);
+        }
+        pass(100).await;
+        status("step").health
+    };
+    assert_eq!(Task::new("step").step(Box::pin(work)).await, TaskHealth::Stuck);
+    assert!(named("step").is_empty());
+}

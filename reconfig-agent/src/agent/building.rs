@@ -2,6 +2,7 @@
 
 use super::Agent;
 use super::fencing::route;
+use super::heavy_work::listed_step;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
@@ -49,7 +50,7 @@ impl Agent {
         };
         tokio::select! {
             biased;
-            started = replica.instance.start() => Some(started),
+            started = listed_step("agent.start", replica, replica.instance.start()) => Some(started),
             () = unwanted => None,
         }
     }

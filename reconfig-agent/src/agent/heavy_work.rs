@@ -3,10 +3,12 @@
 use super::Agent;
 use super::replica::LocalReplica;
 use super::work_needs::{NeedOf, WorkNeed};
+use futures::future::BoxFuture;
 use metrics::gauge;
 use quorate_model::settings::{MOVES_AT_ONCE, REBUILDS_PER_NODE};
 use quorate_model::{Database, PartitionMap, ReplicaId, ReplicaReport, RunState, SettingOwner};
 use quorate_tasks::{NextRun, Task, TaskFuture, WorkKind, WorkLimits, WorkQueue, WorkTicket, waiting};
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +23,11 @@ const WORK_WAIT: &str = "quorate_work_wait_seconds";
 
 /// While work waits or runs, its wait or its progress is sampled this often.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The position of a start or a rewind is sampled at least this often.
+const STEP_SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Work that still advances after this long is a success, whatever became of earlier attempts.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
-/// Work that has not advanced for this long is a failure, although it goes on.
+/// Work that has not advanced for this long is reported, although it goes on.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
 
 pub(super) fn work_limits(map: &PartitionMap, processors: usize) -> WorkLimits {
@@ -52,6 +56,40 @@ async fn shown_as_queued<T>(replica: &LocalReplica, entry: impl Future<Output = 
     replica.state().is_queued = true;
     let _mark = QueuedMark(replica);
     entry.await
+}
+
+/// Lists a start or a rewind as a task of its own, which is stuck while it does not advance. The reconciler must wait
+/// meanwhile, because a stuck one would turn all clients away from this node.
+pub(super) async fn listed_step<T: Send>(
+    name: &'static str,
+    replica: &LocalReplica,
+    work: BoxFuture<'_, T>,
+) -> T {
+    let watched = async {
+        tokio::select! {
+            biased;
+            output = work => output,
+            never = report_progress(replica) => match never {},
+        }
+    };
+    let task = Task::new(name).subject(replica.id).woken_by("reconciler").stuck_after(STALLED_AFTER);
+    task.step(Box::pin(watched)).await
+}
+
+async fn report_progress(replica: &LocalReplica) -> Infallible {
+    let Some(instance) = replica.instance.real() else { return std::future::pending().await };
+    let copied = instance.seed_progress();
+    let sample = || {
+        let done_bytes = copied.borrow().done_bytes;
+        (done_bytes, replica.state().replay.replayed())
+    };
+    loop {
+        let before = sample();
+        let has_worked = timeout(STEP_SAMPLE_INTERVAL, instance.until_working()).await.is_ok();
+        if has_worked || sample() != before {
+            quorate_tasks::progress();
+        }
+    }
 }
 
 impl Agent {

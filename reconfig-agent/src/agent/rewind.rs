@@ -6,6 +6,7 @@
 
 use super::Agent;
 use super::fencing::ReplicaTask;
+use super::heavy_work::listed_step;
 use super::host::{HostError, ReplicaInstance};
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
@@ -48,7 +49,8 @@ impl Agent {
             state.run = RunState::Rewinding;
         }
         self.0.changed.notify_one();
-        let outcome = self.rewind_to(replica, database, &route).await;
+        let rewind = Box::pin(self.rewind_to(replica, database, &route));
+        let outcome = listed_step("agent.rewind", replica, rewind).await;
         let Err(error) = outcome else {
             let mut state = replica.state();
             state.started();

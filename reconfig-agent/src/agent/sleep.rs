@@ -2,6 +2,7 @@
 
 use super::Agent;
 use super::fencing::may_wake_as_primary;
+use super::heavy_work::listed_step;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::{LocalReplica, SleepReadiness};
@@ -194,7 +195,8 @@ impl Agent {
         };
         replica.state().was_started = true;
         self.0.upstreams.cut_all(replica.database).await;
-        replica.instance.wake_primary().await?;
+        let start = listed_step("agent.start", replica, replica.instance.wake_primary());
+        quorate_tasks::waiting("PostgreSQL's start", start).await?;
         replica.state().woke_as_primary(database);
         self.0.changed.notify_one();
         Ok(true)

@@ -6,10 +6,10 @@
 use super::base_backup::SEED_DEADLINE;
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
-use super::lifecycle::StartRole;
+use super::lifecycle::{START_DEADLINE, StartRole};
 use super::process;
 use super::restore::{self, RestoreSource};
-use super::session::{SqlPurpose, SqlSession, within};
+use super::session::{SqlPurpose, SqlSession};
 use super::settings::SUPERUSER;
 use super::write_watch::until_unwritten;
 use super::{Inner, Instance, StopMode, spawn, tool};
@@ -28,8 +28,8 @@ use uuid::Uuid;
 
 /// How long initdb may write nothing.
 const INITDB_DEADLINE: Duration = Duration::from_secs(120);
-const FIRST_START_DEADLINE: Duration = Duration::from_secs(60);
-const STATEMENTS_DEADLINE: Duration = Duration::from_secs(60);
+/// How long PostgreSQL may do nothing during the first start and the statements.
+const IDLE_LIMIT: Duration = Duration::from_secs(60);
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The parameters of a new database.
@@ -118,10 +118,9 @@ impl Instance {
         process::launch(&self.inner).await?;
         let filled = async {
             // A copy of a standby replays all WAL since that one's last restartpoint.
-            let deadline =
-                if wanted.is_drill { super::lifecycle::START_DEADLINE } else { FIRST_START_DEADLINE };
-            self.inner.wait_until_answering(deadline).await?;
-            within("making the database", STATEMENTS_DEADLINE, self.inner.fill(wanted)).await
+            let start = self.inner.wait_until_answering(START_DEADLINE);
+            self.inner.while_working("starting the instance", IDLE_LIMIT, start).await?;
+            self.inner.while_working("making the database", IDLE_LIMIT, self.inner.fill(wanted)).await
         };
         if let Err(error) = filled.await {
             // It must not pass for a primary that is ready.
@@ -191,7 +190,7 @@ impl Inner {
     }
 
     /// Tells the watchers of [`Instance::seed_progress`] that work without a known size has advanced.
-    fn note_progress(&self) {
+    pub(super) fn note_progress(&self) {
         self.seed.send_modify(|_| ());
     }
 
@@ -202,7 +201,8 @@ impl Inner {
             format!("ALTER DATABASE postgres RENAME TO {}", maintenance_database(&self.paths.sockets));
         let script = r#"echo "$2" | "$0" --single -F -c exit_on_error=on -D "$1" template1"#;
         command.args(["-c", script]).arg(self.pg.bin("postgres")).arg(&self.paths.data).arg(rename);
-        tool::run("postgres --single", command, INITDB_DEADLINE, |_| ()).await
+        let renaming = tool::run("postgres --single", command, START_DEADLINE, |_| ());
+        self.while_working("postgres --single", INITDB_DEADLINE, renaming).await
     }
 
     async fn fill(self: &Arc<Self>, wanted: &Bootstrap) -> Result<(), InstanceError> {

@@ -80,6 +80,7 @@ mod wal_directory;
 mod wal_receiver;
 mod wal_scan;
 mod without_sql;
+mod work_watch;
 mod write_watch;
 
 pub use anchor_files::{AnchorFile, AnchorListing};

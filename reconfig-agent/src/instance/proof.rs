@@ -1,11 +1,11 @@
 //! Restores a throwaway copy beside a replica, and checks it. It has no gate and no tunnel, so no client reaches it.
 
 use super::error::InstanceError;
-use super::lifecycle::StartRole;
+use super::lifecycle::{START_DEADLINE, StartRole};
 use super::paths::Paths;
 use super::restore::{ArchivedCopy, set_niceness};
-use super::session::{SqlPurpose, SqlSession, within};
-use super::{Instance, process};
+use super::session::{SqlPurpose, SqlSession};
+use super::{Inner, Instance, process};
 use quorate_model::ReplicaId;
 use quorate_model::tenants::{SERVER_DATABASE, maintenance_database};
 use std::path::Path;
@@ -17,8 +17,8 @@ pub const PROOF_DIRECTORY: &str = "proof";
 /// The map gives no replica this id. A node runs one proof at a time.
 const REPLICA: ReplicaId = ReplicaId(0);
 const NICENESS: Option<i32> = Some(10);
-const START_DEADLINE: Duration = Duration::from_secs(600);
-const CHECK_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+/// How long PostgreSQL may do nothing during the start and the checks.
+const IDLE_LIMIT: Duration = Duration::from_secs(600);
 const WHAT: &str = "checking the restored copy";
 
 #[derive(Clone, Copy, Debug)]
@@ -75,16 +75,17 @@ impl Instance {
         inner.prepare(StartRole::Primary).await?;
         process::launch(inner).await?;
         set_niceness(inner.process.borrow().pid(), NICENESS);
-        inner.wait_until_answering(START_DEADLINE).await?;
+        let start = inner.wait_until_answering(START_DEADLINE);
+        inner.while_working("starting the restored copy", IDLE_LIMIT, start).await?;
         let restore = began.elapsed();
-        let relations = within(WHAT, CHECK_DEADLINE, check(&inner.paths.sockets)).await?;
+        let relations = check(inner).await?;
         Ok(ProvedCopy { restore, relations })
     }
 }
 
 /// Reads every table, and with amcheck checks the structure of tables and B-trees. No statement is planned over the
 /// tenant's tables, because the planner would run the tenant's functions as a superuser.
-async fn check(sockets: &Path) -> Result<usize, InstanceError> {
+async fn check(inner: &Inner) -> Result<usize, InstanceError> {
     const TENANT: &str = "SELECT datname, EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'), \
             (SELECT count(*) FROM quorate.reigns) \
         FROM pg_database WHERE datname NOT IN (current_database(), 'template0', 'template1') ORDER BY oid LIMIT 1";
@@ -99,14 +100,19 @@ async fn check(sockets: &Path) -> Result<usize, InstanceError> {
             OR a.amname = 'btree' AND c.relkind = 'i' AND i.indisvalid AND i.indisready AND i.indislive) \
             AND NOT ARRAY[c.oid, i.indrelid] && ARRAY(SELECT relation FROM pg_locks \
                 WHERE pid IS NULL AND mode = 'AccessExclusiveLock')";
-    let tenant = SqlSession::open(sockets, SqlPurpose::Local).await?.row(WHAT, TENANT).await?;
-    let session = SqlSession::open_in(&tenant.get::<String>(0)?, sockets, SqlPurpose::Local).await?;
-    session.rows(WHAT, PREPARE).await?;
-    let has_amcheck = tenant.is_true(1)?;
-    if has_amcheck {
-        session.rows(WHAT, AMCHECK).await?;
-    }
-    let relations = session.rows(WHAT, RELATIONS).await?;
+    let sockets = &inner.paths.sockets;
+    let prepare = async {
+        let tenant = SqlSession::open(sockets, SqlPurpose::Local).await?.row(WHAT, TENANT).await?;
+        let session = SqlSession::open_in(&tenant.get::<String>(0)?, sockets, SqlPurpose::Local).await?;
+        session.rows(WHAT, PREPARE).await?;
+        let has_amcheck = tenant.is_true(1)?;
+        if has_amcheck {
+            session.rows(WHAT, AMCHECK).await?;
+        }
+        let relations = session.rows(WHAT, RELATIONS).await?;
+        Ok::<_, InstanceError>((session, has_amcheck, relations))
+    };
+    let (session, has_amcheck, relations) = inner.while_working(WHAT, IDLE_LIMIT, prepare).await?;
     for relation in &relations {
         let (oid, name) = (relation.get::<u32>(0)?, relation.get::<String>(1)?);
         let sql = match (relation.text(2), has_amcheck) {
@@ -116,7 +122,8 @@ async fn check(sockets: &Path) -> Result<usize, InstanceError> {
             (_, false) => continue,
         };
         quorate_tasks::progress();
-        if let Some(fault) = session.rows(WHAT, &sql).await?.first().and_then(|row| row.text(0)) {
+        let faults = inner.while_working(WHAT, IDLE_LIMIT, session.rows(WHAT, &sql)).await?;
+        if let Some(fault) = faults.first().and_then(|row| row.text(0)) {
             return Err(InstanceError::NotRestored(format!(
                 "{name} is corrupt in the restored copy: {fault}"
             )));

@@ -7,7 +7,7 @@ use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::paths::SOCKET_NAME;
 use super::server_log::ServerLog;
-use super::session::{SqlSession, within};
+use super::session::SqlSession;
 use super::settings::SUPERUSER;
 use super::{Inner, no_links, process, spawn};
 use quorate_model::ClusterSetting;
@@ -20,8 +20,8 @@ use tokio::net::UnixListener;
 use tokio::process::Child;
 
 const WHAT: &str = "restoring";
-/// For the promotion and the checkpoint of the stop.
-const END_DEADLINE: Duration = Duration::from_secs(1_800);
+/// How long PostgreSQL may do nothing during the promotion and the checkpoint of the stop.
+const IDLE_LIMIT: Duration = Duration::from_secs(1_800);
 const POLL: Duration = Duration::from_millis(10);
 const BUFFERS_MIB: u32 = 256;
 /// Replay needs a place for each transaction that was prepared at one time.
@@ -107,7 +107,7 @@ impl Inner {
             fed = copy.feed(listener) => fed.map_err(InstanceError::NotRestored)?,
             _ = server.0.wait() => return Err(self.replay_failure(&server).await),
         }
-        within(WHAT, END_DEADLINE, self.end_replay(&mut server)).await?;
+        self.while_working(WHAT, IDLE_LIMIT, self.end_replay(&mut server)).await?;
         blocking(WHAT, move || files::remove_tree(&sockets)).await
     }
 
