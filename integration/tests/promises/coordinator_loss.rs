@@ -31,11 +31,24 @@ pub const FAILOVER: &[&str] = &[
 
 #[test]
 fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
+    lose_coordinators(is_chosen_place);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_the_coordinator_of_a_failover_is_lost_in_both_places() {
+    lose_coordinators(|_, _| true);
+}
+
+fn lose_coordinators(is_chosen: fn(usize, bool) -> bool) {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = PassedSteps::default();
         for (beside, quick) in [(false, "promoting::after_promote"), (true, "electing::after_fence")] {
-            for point in size::select(FAILOVER, &[quick]) {
+            for (step, point) in size::select(FAILOVER, &[quick]).into_iter().enumerate() {
+                if !is_chosen(step, beside) {
+                    continue;
+                }
                 failover(cluster, &ledger, point, beside)
                     .await
                     .with_context(|| format!("lost at {point}, on the primary's node: {beside}"))?;
@@ -45,6 +58,11 @@ fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
         passed.check_covered(&["electing", "promoting"], &[FAILOVER])?;
         end(cluster, ledger).await
     });
+}
+
+/// The full run has each step once. Its seed chooses at which of them the coordinator is `beside` the primary.
+pub fn is_chosen_place(step: usize, beside: bool) -> bool {
+    !size::is_full() || beside == (step as u64 % 2 == size::seed() % 2)
 }
 
 pub async fn begin(cluster: &Cluster) -> anyhow::Result<Ledger> {

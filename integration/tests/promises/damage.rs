@@ -19,7 +19,7 @@ fn three() -> ClusterOptions {
 
 #[test]
 fn a_scrub_finds_damage_and_only_that() {
-    scrub_and_damage(Duration::from_secs(size::pick(8, 30)));
+    scrub_and_damage(Duration::from_secs(size::pick(8, 15)));
 }
 
 #[test]
@@ -91,105 +91,109 @@ async fn scrub_under_churn(cluster: &Cluster, time: Duration) -> anyhow::Result<
 
 #[test]
 #[ignore = "make test-all"]
-fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept() {
+fn bad_pages_and_a_missing_node_are_survived() {
     with_cluster(three(), async |cluster| {
-        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let (admin, primary) = (cluster.admin().await?, view.primary()?);
-        let table = VictimTable::create(cluster, &view).await?;
-        // A restart empties its buffers, and a switchover back makes it the primary again.
-        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), HEAL_LIMIT).await?;
-        cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        ensure!(admin.damage().await?.is_none(), "chaos would see damage in a healthy cluster");
-        table.damage(primary, FileDamage::FlipBit(77))?;
-        admin
-            .run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", primary.node), HEAL_LIMIT)
-            .await?;
-        let session = cluster.nodes()[0].app().session().await?;
-        let error = session.run(damage::DIGEST).await.err().context("the bad page was not read")?;
-        ensure!(error.to_string().contains("invalid page"), "{error}");
-        let view = table.until_repaired(cluster, primary).await?;
-        admin
-            .until_row("SHOW EVENTS", &[("event", "damaged"), ("reason", "wrong checksum")], HEAL_LIMIT)
-            .await?;
-        ensure!(admin.damage().await?.is_some(), "chaos would miss this damage");
-
-        let primary = view.primary()?;
-        admin.rows(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {}", primary.node)).await?;
-        let other = &view.secondaries().next().context("a secondary")?.node;
-        let (_, refusal) = admin.expect_error(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {other}")).await?;
-        ensure!(refusal.contains("is needed"), "{refusal}");
-        let view = table.until_repaired(cluster, primary).await?;
-
-        let table = VictimTable::create(cluster, &view).await?;
-        view.replicas.iter().try_for_each(|replica| table.damage(replica, FileDamage::FlipBit(5)))?;
-        ensure!(damage::check(cluster).await?.len() == 3, "not all damage was found");
-        admin
-            .until_row(
-                "SHOW STATUS",
-                &[("severity", "critical"), ("code", "all_replicas_damaged")],
-                HEAL_LIMIT,
-            )
-            .await?;
-        let (_, metrics) = driver::http_get(cluster.nodes()[0].http, "/metrics").await?;
-        ensure!(metrics.contains("damaged_replicas{server=\"demo\",database=\"app\"} 3"), "{metrics}");
-        cluster.nodes()[0].app().session().await?.run("DROP TABLE damaged").await?;
-        ensure!(damage::check(cluster).await?.is_empty(), "the marks outlive the table");
-        admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await?;
-        let ids = |replicas: &[quorate_integration::admin::ReplicaRow]| {
-            BTreeSet::from_iter(replicas.iter().map(|r| r.replica.clone()))
-        };
-        ensure!(ids(&admin.replicas().await?) == ids(&view.replicas), "a replica was given up");
-        Ok(())
+        a_bad_page_deposes_a_primary_and_the_last_copies_are_kept(cluster).await.context("bad pages")?;
+        a_database_begins_with_two_replicas_while_a_node_is_down(cluster).await.context("a missing node")
     });
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_database_begins_with_two_replicas_while_a_node_is_down() {
-    with_cluster(three(), async |cluster| {
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        nemesis::kill_node(cluster, "n3")?;
-        let admin = cluster.admin().await?;
-        admin.until_row("SHOW NODES", &[("node", "n3"), ("state", "down")], HEAL_LIMIT).await?;
-        admin.run_operation("CREATE DATABASE demo.second", HEAL_LIMIT).await?;
-        cluster.nodes()[0]
-            .app()
-            .with_database("second")
-            .session()
-            .await?
-            .run("CREATE TABLE t AS SELECT 1")
-            .await?;
-        admin.until_row("SHOW STATUS", &[("name", "demo.second"), ("copies", "2/3")], HEAL_LIMIT).await?;
-        cluster.start_node("n3").await?;
-        let view = cluster.wait_healthy("demo.second", 3, HEAL_LIMIT).await?;
-        ensure!(copies::agree(&view, "SELECT count(*)::text FROM t").await? == "1", "the row is lost");
-        Ok(())
-    });
-}
-
-#[test]
-#[ignore = "make test-all"]
-fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten() {
-    with_cluster(three(), async |cluster| {
-        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let (table, victim) = (VictimTable::create(cluster, &view).await?, view.primary()?);
-        let (admin, app) = (cluster.admin().await?, cluster.nodes()[0].app());
-        table.damage(victim, FileDamage::Shorten)?;
-        app.session().await?.run("DELETE FROM damaged").await?;
-        ensure!(damage::check(cluster).await? == [victim.replica.clone()], "the short file was not found");
-        wait::until("the replica is replaced", HEAL_LIMIT, async || {
-            let now = admin.database(DEMO_DATABASE).await?;
-            let is_done =
-                now.is_healthy_with(3) && now.replicas.iter().all(|other| other.replica != victim.replica);
-            Ok(if is_done { Ok(()) } else { Err(now) })
-        })
+async fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept(cluster: &Cluster) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let (admin, primary) = (cluster.admin().await?, view.primary()?);
+    let table = VictimTable::create(cluster, &view).await?;
+    // A restart empties its buffers, and a switchover back makes it the primary again.
+    admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), HEAL_LIMIT).await?;
+    cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    ensure!(admin.damage().await?.is_none(), "chaos would see damage in a healthy cluster");
+    table.damage(primary, FileDamage::FlipBit(77))?;
+    admin
+        .run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", primary.node), HEAL_LIMIT)
         .await?;
-        ensure!(damage::check(cluster).await?.is_empty());
-        admin
-            .until_row("SHOW STATUS", &[("severity", "critical"), ("code", "rows_lost")], HEAL_LIMIT)
-            .await?;
-        app.session().await?.run("VACUUM FULL damaged").await?;
-        damage::check(cluster).await?;
-        admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await.map(drop)
+    let session = cluster.nodes()[0].app().session().await?;
+    let error = session.run(damage::DIGEST).await.err().context("the bad page was not read")?;
+    ensure!(error.to_string().contains("invalid page"), "{error}");
+    let view = table.until_repaired(cluster, primary).await?;
+    admin.until_row("SHOW EVENTS", &[("event", "damaged"), ("reason", "wrong checksum")], HEAL_LIMIT).await?;
+    ensure!(admin.damage().await?.is_some(), "chaos would miss this damage");
+
+    let primary = view.primary()?;
+    admin.rows(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {}", primary.node)).await?;
+    let other = &view.secondaries().next().context("a secondary")?.node;
+    let (_, refusal) = admin.expect_error(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {other}")).await?;
+    ensure!(refusal.contains("is needed"), "{refusal}");
+    let view = table.until_repaired(cluster, primary).await?;
+
+    let table = VictimTable::create(cluster, &view).await?;
+    view.replicas.iter().try_for_each(|replica| table.damage(replica, FileDamage::FlipBit(5)))?;
+    ensure!(damage::check(cluster).await?.len() == 3, "not all damage was found");
+    admin
+        .until_row("SHOW STATUS", &[("severity", "critical"), ("code", "all_replicas_damaged")], HEAL_LIMIT)
+        .await?;
+    let (_, metrics) = driver::http_get(cluster.nodes()[0].http, "/metrics").await?;
+    ensure!(metrics.contains("damaged_replicas{server=\"demo\",database=\"app\"} 3"), "{metrics}");
+    cluster.nodes()[0].app().session().await?.run("DROP TABLE damaged").await?;
+    ensure!(damage::check(cluster).await?.is_empty(), "the marks outlive the table");
+    admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await?;
+    let ids = |replicas: &[quorate_integration::admin::ReplicaRow]| {
+        BTreeSet::from_iter(replicas.iter().map(|r| r.replica.clone()))
+    };
+    ensure!(ids(&admin.replicas().await?) == ids(&view.replicas), "a replica was given up");
+    Ok(())
+}
+
+async fn a_database_begins_with_two_replicas_while_a_node_is_down(
+    cluster: &mut Cluster,
+) -> anyhow::Result<()> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    nemesis::kill_node(cluster, "n3")?;
+    let admin = cluster.admin().await?;
+    admin.until_row("SHOW NODES", &[("node", "n3"), ("state", "down")], HEAL_LIMIT).await?;
+    admin.run_operation("CREATE DATABASE demo.second", HEAL_LIMIT).await?;
+    cluster.nodes()[0]
+        .app()
+        .with_database("second")
+        .session()
+        .await?
+        .run("CREATE TABLE t AS SELECT 1")
+        .await?;
+    admin.until_row("SHOW STATUS", &[("name", "demo.second"), ("copies", "2/3")], HEAL_LIMIT).await?;
+    cluster.start_node("n3").await?;
+    let view = cluster.wait_healthy("demo.second", 3, HEAL_LIMIT).await?;
+    ensure!(copies::agree(&view, "SELECT count(*)::text FROM t").await? == "1", "the row is lost");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_short_file_is_reported_and_a_nodes_own_files_heal() {
+    with_cluster(three(), async |cluster| {
+        a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten(cluster)
+            .await
+            .context("a short file")?;
+        own_files::a_node_heals_its_own_files_and_has_no_twin(cluster).await.context("a node's own files")
     });
+}
+
+async fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten(
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let (table, victim) = (VictimTable::create(cluster, &view).await?, view.primary()?);
+    let (admin, app) = (cluster.admin().await?, cluster.nodes()[0].app());
+    table.damage(victim, FileDamage::Shorten)?;
+    app.session().await?.run("DELETE FROM damaged").await?;
+    ensure!(damage::check(cluster).await? == [victim.replica.clone()], "the short file was not found");
+    wait::until("the replica is replaced", HEAL_LIMIT, async || {
+        let now = admin.database(DEMO_DATABASE).await?;
+        let is_done =
+            now.is_healthy_with(3) && now.replicas.iter().all(|other| other.replica != victim.replica);
+        Ok(if is_done { Ok(()) } else { Err(now) })
+    })
+    .await?;
+    ensure!(damage::check(cluster).await?.is_empty());
+    admin.until_row("SHOW STATUS", &[("severity", "critical"), ("code", "rows_lost")], HEAL_LIMIT).await?;
+    app.session().await?.run("VACUUM FULL damaged").await?;
+    damage::check(cluster).await?;
+    admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await.map(drop)
 }

@@ -15,6 +15,16 @@ const OVER_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_suspected_primary_that_answers_stays() {
+    raise_false_alarms(size::pick(5, 10));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_a_primary_stays_through_a_hundred_suspicions() {
+    raise_false_alarms(100);
+}
+
+fn raise_false_alarms(suspicions: usize) {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let primary = before.primary()?.clone();
@@ -22,7 +32,6 @@ fn a_suspected_primary_that_answers_stays() {
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, OVER_LIMIT).await?;
         let mut windows: Vec<(Micros, Micros)> = Vec::new();
-        let suspicions = size::pick(5, 100);
         for _ in 0..suspicions {
             let began = ledger.now();
             suspect(cluster, &primary.node).await?;

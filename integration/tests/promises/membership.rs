@@ -115,34 +115,37 @@ fn the_last_safe_copy_is_kept_and_a_lost_machine_is_replaced() {
 
 #[test]
 #[ignore = "make test-all"]
-fn an_operation_that_keeps_failing_on_a_node_ends_with_the_error() {
+fn an_interrupted_init_and_a_failing_operation_are_explained() {
     with_joined(SETTINGS, async |cluster| {
-        // Files in the places of the next replicas' directories.
-        for id in 7..20 {
-            std::fs::write(cluster.node(2).data_dir.join(format!("replicas/r{id}")), "")?;
-        }
-        let admin = cluster.admin(1).await?;
-        let error = admin.run_operation("CREATE DATABASE demo.other", HEAL_LIMIT).await.err();
-        let error = format!("{:#}", error.context("the database was created")?);
-        ensure!(error.contains("failed on m2") && error.contains("replicas/r"), "{error}");
-        ensure!(admin.rows("SHOW DATABASES").await?.len() == 1, "it was not rolled back");
-
-        process::signal(cluster.node(3).pid, Signal::KILL)?;
-        wait::until("the warning of a replica without a place", HEAL_LIMIT, async || {
-            let warning = admin.rows("SHOW DATABASES").await?[0].text("warning")?;
-            Ok(if warning.contains("no place") && warning.ends_with("m1, m2") {
-                Ok(())
-            } else {
-                Err(warning)
-            })
-        })
-        .await?;
-        let explained = cluster.run(1, &["admin", "EXPLAIN FAILOVER demo.app"]).await?;
-        ensure!(explained.err.contains("warning: 2 of 3 replicas, and no place"), "{}", explained.err);
-        let removed = cluster.run(1, &["remove", "m3"]).await?;
-        ensure!(removed.success && removed.err.contains("warning: two nodes remain"), "{removed:?}");
-        refused(cluster.run(1, &["remove", "m3"]).await?, 1, "removed already")
+        an_interrupted_init_is_repeated_and_not_taken_for_a_join(cluster).await.context("init")?;
+        an_operation_that_keeps_failing_on_a_node_ends_with_the_error(cluster).await.context("an operation")
     });
+}
+
+async fn an_operation_that_keeps_failing_on_a_node_ends_with_the_error(
+    cluster: &JoinedCluster,
+) -> anyhow::Result<()> {
+    // Files in the places of the next replicas' directories.
+    for id in 7..20 {
+        std::fs::write(cluster.node(2).data_dir.join(format!("replicas/r{id}")), "")?;
+    }
+    let admin = cluster.admin(1).await?;
+    let error = admin.run_operation("CREATE DATABASE demo.other", HEAL_LIMIT).await.err();
+    let error = format!("{:#}", error.context("the database was created")?);
+    ensure!(error.contains("failed on m2") && error.contains("replicas/r"), "{error}");
+    ensure!(admin.rows("SHOW DATABASES").await?.len() == 1, "it was not rolled back");
+
+    process::signal(cluster.node(3).pid, Signal::KILL)?;
+    wait::until("the warning of a replica without a place", HEAL_LIMIT, async || {
+        let warning = admin.rows("SHOW DATABASES").await?[0].text("warning")?;
+        Ok(if warning.contains("no place") && warning.ends_with("m1, m2") { Ok(()) } else { Err(warning) })
+    })
+    .await?;
+    let explained = cluster.run(1, &["admin", "EXPLAIN FAILOVER demo.app"]).await?;
+    ensure!(explained.err.contains("warning: 2 of 3 replicas, and no place"), "{}", explained.err);
+    let removed = cluster.run(1, &["remove", "m3"]).await?;
+    ensure!(removed.success && removed.err.contains("warning: two nodes remain"), "{removed:?}");
+    refused(cluster.run(1, &["remove", "m3"]).await?, 1, "removed already")
 }
 
 #[test]
@@ -184,25 +187,23 @@ fn mishaps_at_the_command_line_are_explained() {
     });
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn an_interrupted_init_is_repeated_and_not_taken_for_a_join() {
-    with_joined(SETTINGS, async |cluster| {
-        let init = ["init", "--node-name", "m4"];
-        ensure!(cluster.enrol(4, &init).await?.success);
-        // The state just before its last step.
-        let config = cluster.node(4).config;
-        std::fs::rename(&config, config.with_extension("toml.unfinished"))?;
-        refused(cluster.run(4, &["node"]).await?, 78, "unfinished")?;
-        let token = cluster.token.clone();
-        let join = ["join", &token, "--node-name", "m4"];
-        refused(cluster.enrol(4, &join).await?, 1, "\"quorate init\" is unfinished")?;
-        ensure!(cluster.enrol(4, &[&init[..], &["--name", "other-1"]].concat()).await?.success);
-        cluster.start(4).await?;
-        cluster.end(&[4], Signal::TERM).await?;
-        std::fs::remove_file(&config)?;
-        refused(cluster.enrol(4, &join).await?, 1, "holds the data of cluster other-1")
-    });
+async fn an_interrupted_init_is_repeated_and_not_taken_for_a_join(
+    cluster: &mut JoinedCluster,
+) -> anyhow::Result<()> {
+    let init = ["init", "--node-name", "m4"];
+    ensure!(cluster.enrol(4, &init).await?.success);
+    // The state just before its last step.
+    let config = cluster.node(4).config;
+    std::fs::rename(&config, config.with_extension("toml.unfinished"))?;
+    refused(cluster.run(4, &["node"]).await?, 78, "unfinished")?;
+    let token = cluster.token.clone();
+    let join = ["join", &token, "--node-name", "m4"];
+    refused(cluster.enrol(4, &join).await?, 1, "\"quorate init\" is unfinished")?;
+    ensure!(cluster.enrol(4, &[&init[..], &["--name", "other-1"]].concat()).await?.success);
+    cluster.start(4).await?;
+    cluster.end(&[4], Signal::TERM).await?;
+    std::fs::remove_file(&config)?;
+    refused(cluster.enrol(4, &join).await?, 1, "holds the data of cluster other-1")
 }
 
 pub fn refused(output: ProgramOutput, code: i32, reason: &str) -> anyhow::Result<()> {

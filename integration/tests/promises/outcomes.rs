@@ -16,8 +16,18 @@ const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared]
 
 #[test]
 fn the_outcome_of_a_commit_in_flight_is_reported() {
+    report_outcomes(2);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_outcomes_are_reported_through_five_failovers() {
+    report_outcomes(5);
+}
+
+fn report_outcomes(failovers: usize) {
     with_cluster(ClusterOptions::default(), async |cluster| {
-        let verdict = lose_postmasters(cluster, size::pick(2, 5)).await?;
+        let verdict = lose_postmasters(cluster, failovers).await?;
         let found = outcomes(cluster).await?;
         eprintln!("{verdict}\noutcomes: {found:?}");
         verdict.verify()?;

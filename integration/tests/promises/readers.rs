@@ -8,7 +8,7 @@ use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::sessions::program::Segment;
 use quorate_integration::sessions::wire::WireClient;
 use quorate_integration::sql::{TestSession, expect_sqlstate};
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, size, wait, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, wait, with_cluster};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -19,13 +19,23 @@ const MISSED: &str = "notifications may have been missed";
 
 #[test]
 fn listeners_and_readers_follow_the_primary() {
+    follow_the_primary(2);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_listeners_follow_ten_switchovers() {
+    follow_the_primary(10);
+}
+
+fn follow_the_primary(switchovers: usize) {
     with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let mut listeners = Vec::new();
         for node in cluster.nodes() {
             listeners.push(node.app().session().await?);
             listeners[listeners.len() - 1].run("LISTEN news").await?;
         }
-        no_notification_is_lost(cluster, &listeners).await.context("switchovers")?;
+        no_notification_is_lost(cluster, &listeners, switchovers).await.context("switchovers")?;
         only_reads_run_again(cluster).await.context("a failover")?;
         let is_warned = |one: &TestSession| one.notices().iter().any(|told| told.message() == MISSED);
         wait::until_true("every listener is warned", HEAL_LIMIT, || listeners.iter().all(is_warned)).await?;
@@ -33,7 +43,11 @@ fn listeners_and_readers_follow_the_primary() {
     });
 }
 
-async fn no_notification_is_lost(cluster: &Cluster, listeners: &[TestSession]) -> anyhow::Result<()> {
+async fn no_notification_is_lost(
+    cluster: &Cluster,
+    listeners: &[TestSession],
+    switchovers: usize,
+) -> anyhow::Result<()> {
     let (sender, admin) = (cluster.nodes()[0].app().session().await?, cluster.admin().await?);
     let is_over = AtomicBool::new(false);
     let send = async {
@@ -45,7 +59,7 @@ async fn no_notification_is_lost(cluster: &Cluster, listeners: &[TestSession]) -
         anyhow::Ok(sent)
     };
     let switch = async {
-        for _ in 0..size::pick(2, 10) {
+        for _ in 0..switchovers {
             admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
             cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         }

@@ -82,20 +82,24 @@ fn a_server_switches_its_region_and_survives_its_loss() {
     });
 }
 
-/// The two rounds lose their region in different ways.
+/// The quick test has the other kinds: a switch that follows no kill, and a loss that follows a cut.
 #[test]
 #[ignore = "make test-all"]
 fn every_kind_of_switch_and_loss_under_the_ledger() {
-    switches_and_losses(2);
+    with_regions(ClusterOptions::default(), async |regions| {
+        let mut report = FaultReport::default();
+        regions.copy_demo().await?;
+        // East loses a node as the owner, and then as the follower.
+        let (owner, _) = rounds::switches(regions, East, &[Some(East); 2], &mut report).await?;
+        rounds::lose_region(regions, owner, false, &mut report).await?;
+        eprintln!("{}\n{}", report.table(), report.totals());
+        Ok(())
+    });
 }
 
 #[test]
 #[ignore = "make soak"]
 fn soak_thirty_switches_and_ten_lost_regions_under_the_ledger() {
-    switches_and_losses(10);
-}
-
-fn switches_and_losses(round_count: usize) {
     let seed = size::seed();
     eprintln!("QUORATE_SEED={seed}");
     with_regions(
@@ -103,7 +107,7 @@ fn switches_and_losses(round_count: usize) {
         async |regions| {
             let mut report = FaultReport::default();
             regions.copy_demo().await?;
-            rounds::run(regions, (round_count, seed), &mut report).await?;
+            rounds::run(regions, (10, seed), &mut report).await?;
             eprintln!("{}\n{}", report.table(), report.totals());
             Ok(())
         },

@@ -204,50 +204,55 @@ fn it_is_restored_scrubbed_and_moved() {
 
 #[test]
 #[ignore = "make test-all"]
-fn memory_bounds_how_many_are_awake() {
+fn memory_is_waited_for_and_bounds_how_many_are_awake() {
     with_cluster(three_nodes(), async |cluster| {
-        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
-        let names = ["app", "b", "c", "d", "e"];
-        for name in &names[1..] {
-            admin.run_operation(&format!("CREATE DATABASE demo.{name}"), HEAL_LIMIT).await?;
-        }
-        admin.rows("ALTER CLUSTER SET (awake_memory = '192MB', sleep_after = '1h')").await?;
-        let awake =
-            async || anyhow::Ok(admin.databases().await?.iter().filter(|row| row.phase != "asleep").count());
-        wait::until("room", HEAL_LIMIT, async || {
-            awake().await.map(|count| if count <= 3 { Ok(()) } else { Err(count) })
-        })
-        .await?;
-        for name in names.iter().cycle().take(15) {
-            expect_value(&port.with_database(name), "SELECT current_database()", name).await?;
-            ensure!(awake().await? <= 3);
-        }
-        admin.rows_within("SLEEP DATABASE demo.app", HEAL_LIMIT).await?;
-        cluster.stop_demo().await?;
-        cluster.start_demo().await?;
-        expect_value(&port.with_database("b"), "SELECT current_database()", "b").await
+        a_wait_for_memory_is_reported_and_counts_as_an_interruption(cluster).await.context("a wait")?;
+        cluster.admin().await?.rows("ALTER CLUSTER RESET awake_memory").await?;
+        memory_bounds_how_many_are_awake(cluster).await.context("five databases")
     });
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_wait_for_memory_is_reported_and_counts_as_an_interruption() {
-    with_cluster(three_nodes(), async |cluster| {
-        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
-        admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
-        let busy = port.with_database("busy").session().await?;
-        busy.run("BEGIN").await?;
-        admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
-        asleep(cluster, &admin).await?;
-        let release = async {
-            admin.until_row("SHOW STATUS", &[("code", "wake_needs_memory")], HEAL_LIMIT).await?;
-            let (_, page) = http_get(cluster.nodes()[0].http, "/metrics").await?;
-            ensure!(page.contains("quorate_database_open{server=\"demo\",database=\"app\"} 0"), "{page}");
-            admin.until_row("SHOW INTERRUPTIONS DATABASE demo.app", &[("cause", "wake")], HEAL_LIMIT).await?;
-            busy.run("COMMIT").await
-        };
-        tokio::try_join!(expect_value(&port, "SELECT 1", "1"), release).map(drop)
-    });
+/// `demo.busy` must exist.
+async fn memory_bounds_how_many_are_awake(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+    let names = ["app", "busy", "b", "c", "d"];
+    for name in &names[2..] {
+        admin.run_operation(&format!("CREATE DATABASE demo.{name}"), HEAL_LIMIT).await?;
+    }
+    admin.rows("ALTER CLUSTER SET (awake_memory = '192MB', sleep_after = '1h')").await?;
+    let awake =
+        async || anyhow::Ok(admin.databases().await?.iter().filter(|row| row.phase != "asleep").count());
+    wait::until("room", HEAL_LIMIT, async || {
+        awake().await.map(|count| if count <= 3 { Ok(()) } else { Err(count) })
+    })
+    .await?;
+    for name in names.iter().cycle().take(15) {
+        expect_value(&port.with_database(name), "SELECT current_database()", name).await?;
+        ensure!(awake().await? <= 3);
+    }
+    admin.rows_within("SLEEP DATABASE demo.app", HEAL_LIMIT).await?;
+    cluster.stop_demo().await?;
+    cluster.start_demo().await?;
+    expect_value(&port.with_database("b"), "SELECT current_database()", "b").await
+}
+
+async fn a_wait_for_memory_is_reported_and_counts_as_an_interruption(
+    cluster: &Cluster,
+) -> anyhow::Result<()> {
+    let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+    admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
+    let busy = port.with_database("busy").session().await?;
+    busy.run("BEGIN").await?;
+    admin.rows("ALTER CLUSTER SET (awake_memory = '64MB', sleep_after = '1h')").await?;
+    asleep(cluster, &admin).await?;
+    let release = async {
+        admin.until_row("SHOW STATUS", &[("code", "wake_needs_memory")], HEAL_LIMIT).await?;
+        let (_, page) = http_get(cluster.nodes()[0].http, "/metrics").await?;
+        ensure!(page.contains("quorate_database_open{server=\"demo\",database=\"app\"} 0"), "{page}");
+        admin.until_row("SHOW INTERRUPTIONS DATABASE demo.app", &[("cause", "wake")], HEAL_LIMIT).await?;
+        busy.run("COMMIT").await
+    };
+    tokio::try_join!(expect_value(&port, "SELECT 1", "1"), release).map(drop)
 }
 
 /// Inserts a row while the store is away, makes `demo.app` give its memory to `demo.busy`, and drops it in its sleep.
@@ -332,37 +337,45 @@ fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
 
 #[test]
 #[ignore = "make test-all"]
-fn its_limits_hold_after_a_wake() {
+fn its_limits_and_scrubs_outlast_its_sleep() {
     with_cluster(three_nodes(), async |cluster| {
-        let admin = cluster.admin().await?;
-        admin.rows("ALTER DATABASE demo.app SET (transaction_age = '1s', sleep_after = '1s')").await?;
-        asleep(cluster, &admin).await?;
-        let session = cluster.nodes()[0].app().session().await?;
-        expect_sqlstate(
-            session.client.batch_execute("SELECT pg_sleep(30)").await,
-            "53400",
-            "a long transaction",
-        )
-        .map(drop)
+        its_limits_hold_after_a_wake(cluster).await.context("limits")?;
+        cluster.admin().await?.rows("ALTER DATABASE demo.app RESET transaction_age").await?;
+        it_wakes_by_itself_when_its_scrub_is_due(cluster).await.context("a scrub")
     });
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn it_wakes_by_itself_when_its_scrub_is_due() {
-    with_cluster(three_nodes(), async |cluster| {
-        let admin = cluster.admin().await?;
-        admin.rows(SOON).await?;
-        asleep(cluster, &admin).await?;
-        admin.rows("ALTER CLUSTER SET (scrub_interval = '5s', scrub_rate = '1MB/s')").await?;
-        admin.until_row("SHOW DATABASES", &[("phase", "stable")], HEAL_LIMIT).await?;
-        admin.until_row("SHOW REPLICAS", &[("progress", "scrub")], HEAL_LIMIT).await.map(drop)
-    });
+async fn its_limits_hold_after_a_wake(cluster: &Cluster) -> anyhow::Result<()> {
+    let admin = cluster.admin().await?;
+    admin.rows("ALTER DATABASE demo.app SET (transaction_age = '1s', sleep_after = '1s')").await?;
+    asleep(cluster, &admin).await?;
+    let session = cluster.nodes()[0].app().session().await?;
+    expect_sqlstate(session.client.batch_execute("SELECT pg_sleep(30)").await, "53400", "a long transaction")
+        .map(drop)
+}
+
+async fn it_wakes_by_itself_when_its_scrub_is_due(cluster: &Cluster) -> anyhow::Result<()> {
+    let admin = cluster.admin().await?;
+    admin.rows(SOON).await?;
+    asleep(cluster, &admin).await?;
+    admin.rows("ALTER CLUSTER SET (scrub_interval = '5s', scrub_rate = '1MB/s')").await?;
+    admin.until_row("SHOW DATABASES", &[("phase", "stable")], HEAL_LIMIT).await?;
+    admin.until_row("SHOW REPLICAS", &[("progress", "scrub")], HEAL_LIMIT).await.map(drop)
 }
 
 #[test]
 #[ignore = "make test-all"]
 fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
+    race_its_sleep(3);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_no_commit_is_lost_when_ten_kills_race_its_sleep() {
+    race_its_sleep(10);
+}
+
+fn race_its_sleep(kills: usize) {
     let seed = size::seed();
     eprintln!("QUORATE_SEED={seed}");
     with_cluster(
@@ -374,7 +387,7 @@ fn no_commit_is_lost_when_requests_and_kills_race_its_sleep() {
             // About as long as it takes to fall asleep.
             let plan = LedgerPlan::over(&ports, 1).without_readers().paced(Duration::from_millis(1_500));
             let ledger = Ledger::begin(plan).await?;
-            for round in 0..10 {
+            for round in 0..kills {
                 let admin = cluster.admin().await?;
                 admin
                     .until_row(

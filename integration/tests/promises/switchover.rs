@@ -16,6 +16,16 @@ const SWITCH_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 fn clients_do_not_notice_a_switchover() {
+    switch_in_each_pool_mode(size::pick(1, 2));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_clients_do_not_notice_twelve_switchovers() {
+    switch_in_each_pool_mode(6);
+}
+
+fn switch_in_each_pool_mode(rounds: usize) {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         ports[0].session().await?.run(unlogged::CREATE).await?;
@@ -25,7 +35,7 @@ fn clients_do_not_notice_a_switchover() {
             let share = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
             cluster.admin().await?.rows(&share).await?;
             let ledger = Ledger::begin(plan()).await?;
-            for round in 0..size::pick(1, 6) {
+            for round in 0..rounds {
                 switch(cluster, round % 2 == 1).await?;
                 ledger.progress(200, SWITCH_LIMIT).await?;
             }

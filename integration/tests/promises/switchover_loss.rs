@@ -1,7 +1,7 @@
 //! Promise: the coordinator may die at any step of a switchover, on the primary's node or another. Its
 //! successor moves the primary to the requested node, and no acknowledged commit is lost.
 
-use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, check_event, end};
+use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, check_event, end, is_chosen_place};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
@@ -21,14 +21,24 @@ const AFTER: &[&str] = &["switchover::before_end", "switchover::after_end"];
 
 #[test]
 fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
+    lose_coordinators(is_chosen_place);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_the_coordinator_of_a_switchover_is_lost_in_both_places() {
+    lose_coordinators(|_, _| true);
+}
+
+fn lose_coordinators(is_chosen: fn(usize, bool) -> bool) {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = PassedSteps::default();
         // The switching step records the election itself.
         let elects = FAILOVER.iter().filter(|point| **point != "electing::before_record_elect");
         let points: Vec<&str> = BEFORE.iter().chain(elects).chain(AFTER).copied().collect();
-        for point in size::select(&points, &["switching::after_retire"]) {
-            for beside in [false, true] {
+        for (step, point) in size::select(&points, &["switching::after_retire"]).into_iter().enumerate() {
+            for beside in [false, true].into_iter().filter(|beside| is_chosen(step, *beside)) {
                 switchover(cluster, &ledger, point, beside)
                     .await
                     .with_context(|| format!("lost at {point}, on the primary's node: {beside}"))?;

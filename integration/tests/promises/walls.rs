@@ -17,7 +17,7 @@ use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, bina
 
 const OTHER_DATABASE: &str = "other.app";
 
-/// The short steps of the other tests, on one cluster.
+/// The short steps share one cluster.
 #[test]
 fn operators_tenants_and_strangers_get_only_what_is_theirs() {
     let settings = vec![("balancers", format!("[\"{}\"]", strangers::BALANCER))];
@@ -41,6 +41,34 @@ fn operators_tenants_and_strangers_get_only_what_is_theirs() {
         }
         second_tenant(cluster).await?;
         tenants::is_walled_in(cluster).await.context("a tenant's user")
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn operators_superusers_and_passwords_are_kept_apart() {
+    with_cluster(three_nodes(), async |cluster| {
+        operators::outlast_a_restart(cluster).await.context("operators")?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        tenants::forge_no_log_line_and_only_operators_get_a_superuser(cluster).await.context("superusers")?;
+        passwords::a_change_reaches_every_database(cluster).await.context("passwords")
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn kills_grants_and_records_hold_when_nodes_fail() {
+    with_cluster(three_nodes(), async |cluster| {
+        backends::a_statement_whose_entry_node_is_lost_is_listed_and_killed(cluster)
+            .await
+            .context("a lost entry node")?;
+        backends::a_killed_commit_stays_invisible_until_a_quorum_has_it(cluster)
+            .await
+            .context("a killed commit")?;
+        credentials::a_grant_ends_with_a_restart_of_its_node(cluster).await.context("a grant")?;
+        audit::a_record_outlasts_the_loss_of_each_nodes_files_in_turn(cluster)
+            .await
+            .context("lost audit files")
     });
 }
 

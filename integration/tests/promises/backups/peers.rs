@@ -7,6 +7,7 @@ use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, RecoveryKey, as_of};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::disks::{self, DiskFiller};
+use quorate_integration::harness::BODY_LIMIT;
 use quorate_integration::nemesis::{self, Pause};
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, copies, wait, with_cluster};
@@ -18,7 +19,9 @@ fn the_faults_of_other_tools_do_not_happen() {
     if RecoveryKey::lacks_tools() {
         return;
     }
-    with_cluster(ClusterOptions::default(), async |cluster| {
+    // Each step has limits of its own, and most of the twelve restore a database.
+    let limit = Some(2 * BODY_LIMIT);
+    with_cluster(ClusterOptions { limit, ..ClusterOptions::default() }, async |cluster| {
         let scene = &Scene::begin(cluster, None).await?;
         steps! {
             a_time_before_the_first_base_or_in_the_future_is_refused(scene);

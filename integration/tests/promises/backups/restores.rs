@@ -28,6 +28,16 @@ fn a_time_a_name_and_a_position_are_reached_after_a_failover() {
 #[test]
 #[ignore = "make test-all"]
 fn every_kind_of_restore_reaches_its_point() {
+    restore_in_every_way(false);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_every_kind_of_restore_follows_restores_in_place() {
+    restore_in_every_way(true);
+}
+
+fn restore_in_every_way(repeats_quick_steps: bool) {
     // Two steps wait out limits of the daemon: for a drop's log, and for a lost node.
     let limit = Some(std::time::Duration::from_secs(360));
     let options = ClusterOptions { archive: true, failpoints: true, limit, ..ClusterOptions::default() };
@@ -38,8 +48,14 @@ fn every_kind_of_restore_reaches_its_point() {
         steps! {
             a_secondary_archives_without_archive_command(&scene);
             the_directory_is_not_mounted(cluster, &scene);
-            a_name_and_a_position(&scene);
-            in_place_and_undone(&scene);
+        }
+        if repeats_quick_steps {
+            steps! {
+                a_name_and_a_position(&scene);
+                in_place_and_undone(&scene);
+            }
+        }
+        steps! {
             dropped_with_its_server_and_purged(cluster, &scene);
             a_server_outlasts_log_that_the_store_lacks(cluster, &scene);
             the_coordinator_dies(cluster, &mut scene);

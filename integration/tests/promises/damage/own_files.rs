@@ -3,37 +3,33 @@
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::damage::VictimTable;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, driver, ports, with_cluster};
+use quorate_integration::{Cluster, DEMO_DATABASE, binaries, driver, ports};
 use toml::Value;
 
-#[test]
-#[ignore = "make test-all"]
-fn a_node_heals_its_own_files_and_has_no_twin() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let table = VictimTable::create(cluster, &view).await?;
-        let victim = view.secondaries().next().context("a secondary")?;
-        cluster.stop_node(&victim.node).await?;
-        for entry in std::fs::read_dir(victim.data_directory.join("pg_wal"))? {
-            let path = entry?.path();
-            if path.is_file() {
-                std::fs::write(path, "")?;
-            }
+pub async fn a_node_heals_its_own_files_and_has_no_twin(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let table = VictimTable::create(cluster, &view).await?;
+    let victim = view.secondaries().next().context("a secondary")?;
+    cluster.stop_node(&victim.node).await?;
+    for entry in std::fs::read_dir(victim.data_directory.join("pg_wal"))? {
+        let path = entry?.path();
+        if path.is_file() {
+            std::fs::write(path, "")?;
         }
-        cluster.start_node(&victim.node).await?;
-        table.until_repaired(cluster, victim).await?;
+    }
+    cluster.start_node(&victim.node).await?;
+    table.until_repaired(cluster, victim).await?;
 
-        cluster.stop_node("n3").await?;
-        let map = cluster.node("n3")?.data_dir.join("map/map.redb");
-        let mut bytes = std::fs::read(&map)?;
-        bytes[4_096..].fill(0);
-        std::fs::write(&map, bytes)?;
-        cluster.start_node("n3").await?;
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let log = std::fs::read_to_string(cluster.restart_log("n3")?)?;
-        ensure!(map.with_extension("damaged").exists() && !log.contains("panicked"), "{log}");
-        twin_is_refused(cluster).await
-    });
+    cluster.stop_node("n3").await?;
+    let map = cluster.node("n3")?.data_dir.join("map/map.redb");
+    let mut bytes = std::fs::read(&map)?;
+    bytes[4_096..].fill(0);
+    std::fs::write(&map, bytes)?;
+    cluster.start_node("n3").await?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let log = std::fs::read_to_string(cluster.restart_log("n3")?)?;
+    ensure!(map.with_extension("damaged").exists() && !log.contains("panicked"), "{log}");
+    twin_is_refused(cluster).await
 }
 
 async fn twin_is_refused(cluster: &Cluster) -> anyhow::Result<()> {

@@ -25,8 +25,8 @@ pub async fn actions_are_recorded_without_secrets(cluster: &Cluster) -> anyhow::
 }
 
 #[test]
-#[ignore = "make test-all"]
-fn no_marker_password_is_shown() {
+#[ignore = "make soak"]
+fn soak_no_marker_password_is_shown_by_a_new_cluster() {
     with_cluster(three_nodes(), async |cluster| run(cluster, "markers.py", &[]).await);
 }
 
@@ -37,36 +37,34 @@ fn the_trail_is_complete_and_keeps_its_limits() {
     with_cluster(three_nodes(), async |cluster| run(cluster, "trail.py", &steps).await);
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_record_outlasts_the_loss_of_each_nodes_files_in_turn() {
+pub async fn a_record_outlasts_the_loss_of_each_nodes_files_in_turn(
+    cluster: &mut Cluster,
+) -> anyhow::Result<()> {
     const CHANGE: &str = "CREATE TIER lasting";
-    with_cluster(three_nodes(), async |cluster| {
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        AdminClient::open([cluster.node("n1")?]).await?.rows(CHANGE).await?;
-        for (lost, other) in [("n1", "n2"), ("n2", "n3"), ("n3", "n1")] {
-            let directory = cluster.node(lost)?.data_dir.join("audit");
-            nemesis::kill_node(cluster, lost)?;
-            std::fs::remove_dir_all(&directory)?;
-            let admin = AdminClient::open([cluster.node(other)?]).await?;
-            let mut outcomes = Vec::new();
-            for row in admin.rows("SHOW AUDIT KIND change").await? {
-                if row.text("statement")? == CHANGE {
-                    outcomes.push(row.text("outcome")?);
-                }
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    AdminClient::open([cluster.node("n1")?]).await?.rows(CHANGE).await?;
+    for (lost, other) in [("n1", "n2"), ("n2", "n3"), ("n3", "n1")] {
+        let directory = cluster.node(lost)?.data_dir.join("audit");
+        nemesis::kill_node(cluster, lost)?;
+        std::fs::remove_dir_all(&directory)?;
+        let admin = AdminClient::open([cluster.node(other)?]).await?;
+        let mut outcomes = Vec::new();
+        for row in admin.rows("SHOW AUDIT KIND change").await? {
+            if row.text("statement")? == CHANGE {
+                outcomes.push(row.text("outcome")?);
             }
-            ensure!(outcomes == ["started", "done"], "without {lost}: {outcomes:?}");
-            let warning = format!("may be missing: {lost}");
-            ensure!(admin.session.notices().iter().any(|notice| notice.message().contains(&warning)));
-
-            cluster.start_node(lost).await?;
-            let has_copy = || {
-                let files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-                let mut texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
-                texts.any(|text| text.matches(CHANGE).count() == 2)
-            };
-            wait::until_true("the node has the trail again", HEAL_LIMIT, has_copy).await?;
         }
-        Ok(())
-    });
+        ensure!(outcomes == ["started", "done"], "without {lost}: {outcomes:?}");
+        let warning = format!("may be missing: {lost}");
+        ensure!(admin.session.notices().iter().any(|notice| notice.message().contains(&warning)));
+
+        cluster.start_node(lost).await?;
+        let has_copy = || {
+            let files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
+            let mut texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
+            texts.any(|text| text.matches(CHANGE).count() == 2)
+        };
+        wait::until_true("the node has the trail again", HEAL_LIMIT, has_copy).await?;
+    }
+    Ok(())
 }

@@ -1,12 +1,11 @@
 //! Every credential is listed at every node, and a granted login ends together with its sessions.
 
-use super::three_nodes;
 use anyhow::{Context, ensure};
 use quorate_integration::admin::AdminRow;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver::http;
 use quorate_integration::sql::{TestSession, expect_sqlstate};
-use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait, with_cluster};
+use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait};
 use serde_json::{Value, json};
 
 const GRANT: &str = "GRANT LOGIN ON SERVER demo REASON 'ticket 1'";
@@ -91,20 +90,16 @@ pub async fn are_listed_and_revoked(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_grant_ends_with_its_owner_and_with_a_restart_of_its_node() {
-    with_cluster(three_nodes(), async |cluster| {
-        are_listed_and_revoked(cluster).await?;
-        let elsewhere = AdminClient::open([cluster.node("n2")?]).await?;
-        AdminClient::open([cluster.node("n1")?]).await?.rows(GRANT).await?;
-        cluster.stop_node("n1").await?;
-        ensure!(listed(&elsewhere, "granted").await?.len() == 1);
-        cluster.start_node("n1").await?;
-        wait::until("the grant is forgotten", HEAL_LIMIT, async || {
-            let rows = listed(&elsewhere, "granted").await?;
-            Ok(if rows.is_empty() { Ok(()) } else { Err(rows) })
-        })
-        .await
-    });
+pub async fn a_grant_ends_with_a_restart_of_its_node(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let elsewhere = AdminClient::open([cluster.node("n2")?]).await?;
+    AdminClient::open([cluster.node("n1")?]).await?.rows(GRANT).await?;
+    cluster.stop_node("n1").await?;
+    ensure!(listed(&elsewhere, "granted").await?.len() == 1);
+    cluster.start_node("n1").await?;
+    wait::until("the grant is forgotten", HEAL_LIMIT, async || {
+        let rows = listed(&elsewhere, "granted").await?;
+        Ok(if rows.is_empty() { Ok(()) } else { Err(rows) })
+    })
+    .await
 }

@@ -1,21 +1,17 @@
 //! Operators have roles, and their orders are recorded.
 
-use super::{logged, three_nodes};
+use super::logged;
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait, with_cluster};
+use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait};
 
-#[test]
-#[ignore = "make test-all"]
-fn each_order_is_checked_against_a_role_and_recorded_with_its_outcome() {
-    with_cluster(three_nodes(), async |cluster| {
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        orders_are_checked_and_recorded(cluster).await?;
-        cluster.stop_demo().await?;
-        cluster.start_demo().await?;
-        ensure!(log_in(cluster, "vera").await?.rows("SHOW OPERATORS").await?.len() == 2);
-        Ok(())
-    });
+pub async fn outlast_a_restart(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    orders_are_checked_and_recorded(cluster).await?;
+    cluster.stop_demo().await?;
+    cluster.start_demo().await?;
+    ensure!(log_in(cluster, "vera").await?.rows("SHOW OPERATORS").await?.len() == 2);
+    Ok(())
 }
 
 async fn log_in(cluster: &Cluster, name: &str) -> anyhow::Result<AdminClient> {

@@ -1,51 +1,41 @@
 //! Guesses are slowed and seen, a changed password reaches new databases, and sessions can be ended.
 
-use super::{logged, three_nodes};
+use super::logged;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, driver, with_cluster};
+use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, driver};
 use std::time::{Duration, Instant};
 
-#[test]
-#[ignore = "make test-all"]
-fn a_leaked_password_can_be_noticed_changed_and_its_sessions_ended() {
-    with_cluster(three_nodes(), async |cluster| {
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        sessions_end(cluster).await?;
-        guesses(cluster).await?;
+/// The login `demo` has another password afterwards.
+pub async fn a_change_reaches_every_database(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let (admin, first) = (cluster.admin().await?, cluster.node("n2")?.app());
+    first.session().await?.run("ALTER ROLE demo PASSWORD 'second'").await?;
+    admin.run_operation("CREATE DATABASE demo.later", OPERATION_LIMIT).await?;
+    let later = first.with_database("demo.later");
+    later.with_password("second").session().await?;
+    expect_sqlstate(later.connect().await, "28P01", "the first password")?;
 
-        let (admin, first) = (cluster.admin().await?, cluster.node("n2")?.app());
-        first.session().await?.run("ALTER ROLE demo PASSWORD 'second'").await?;
-        admin.run_operation("CREATE DATABASE demo.later", OPERATION_LIMIT).await?;
-        let later = first.with_database("demo.later");
-        later.with_password("second").session().await?;
-        expect_sqlstate(later.connect().await, "28P01", "the first password")?;
-
-        // Whoever holds a lock on the role does not keep the former password valid.
-        let intruder = later.with_password("second").session().await?;
-        intruder.run("BEGIN; ALTER ROLE demo PASSWORD 'mine'").await?;
-        let outwitting = async {
-            let takes_it = async || Ok(later.with_password("third").connect().await.map(drop));
-            quorate_integration::wait::until("the password counts", HEAL_LIMIT, takes_it).await?;
-            intruder.run("ROLLBACK").await
-        };
-        tokio::try_join!(admin.rows("ALTER SERVER demo PASSWORD 'third'"), outwitting)?;
-        for database in [first, later] {
-            database.with_password("third").session().await?;
-            expect_sqlstate(
-                database.with_password("second").connect().await,
-                "28P01",
-                "the second password",
-            )?;
-        }
-        for node in cluster.nodes() {
-            ensure!(logged(cluster, &node.name, "third")?.is_empty(), "a password is in the log");
-            ensure!(logged(cluster, &node.name, "SCRAM-SHA-256$")?.is_empty(), "a verifier is in the log");
-        }
-        Ok(())
-    });
+    // Whoever holds a lock on the role does not keep the former password valid.
+    let intruder = later.with_password("second").session().await?;
+    intruder.run("BEGIN; ALTER ROLE demo PASSWORD 'mine'").await?;
+    let outwitting = async {
+        let takes_it = async || Ok(later.with_password("third").connect().await.map(drop));
+        quorate_integration::wait::until("the password counts", HEAL_LIMIT, takes_it).await?;
+        intruder.run("ROLLBACK").await
+    };
+    tokio::try_join!(admin.rows("ALTER SERVER demo PASSWORD 'third'"), outwitting)?;
+    for database in [first, later] {
+        database.with_password("third").session().await?;
+        expect_sqlstate(database.with_password("second").connect().await, "28P01", "the second password")?;
+    }
+    for node in cluster.nodes() {
+        ensure!(logged(cluster, &node.name, "third")?.is_empty(), "a password is in the log");
+        ensure!(logged(cluster, &node.name, "SCRAM-SHA-256$")?.is_empty(), "a verifier is in the log");
+    }
+    Ok(())
 }
 
 /// No login may have failed at n1 before.

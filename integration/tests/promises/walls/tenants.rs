@@ -111,58 +111,52 @@ pub async fn role_is_confined(port: &Endpoint) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "make test-all"]
-fn a_tenant_gets_no_superuser_and_forges_no_log_line_but_an_operator_has_a_way_in() {
-    with_cluster(three_nodes(), async |cluster| {
-        let port = cluster.nodes()[0].app();
-        role_is_confined(&port).await?;
+pub async fn forge_no_log_line_and_only_operators_get_a_superuser(cluster: &Cluster) -> anyhow::Result<()> {
+    let port = cluster.nodes()[0].app();
+    role_is_confined(&port).await?;
 
-        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let forged = "[1] PANIC:  could not fsync file \"base/1/1\": Input/output error";
-        let raise = format!("DO $$ BEGIN RAISE LOG E'x {forged}\\n2026-01-01 00:00:00 UTC {forged}'; END $$");
-        port.session().await?.run(&raise).await?;
-        let log = before.primary()?.data_directory.join("../postgres.log");
-        ensure!(std::fs::read_to_string(&log)?.contains(forged), "the text has not reached the log");
-        let admin = cluster.admin().await?;
-        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
-        let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let former = &before.primary()?.replica;
-        ensure!(after.replicas.iter().any(|r| r.replica == *former), "the former primary was distrusted");
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let forged = "[1] PANIC:  could not fsync file \"base/1/1\": Input/output error";
+    let raise = format!("DO $$ BEGIN RAISE LOG E'x {forged}\\n2026-01-01 00:00:00 UTC {forged}'; END $$");
+    port.session().await?.run(&raise).await?;
+    let log = before.primary()?.data_directory.join("../postgres.log");
+    ensure!(std::fs::read_to_string(&log)?.contains(forged), "the text has not reached the log");
+    let admin = cluster.admin().await?;
+    admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let former = &before.primary()?.replica;
+    ensure!(after.replicas.iter().any(|r| r.replica == *former), "the former primary was distrusted");
 
-        let node = cluster.node(&after.primary()?.node)?;
-        let grant = format!("GRANT SUPERUSER ON {DEMO_DATABASE} REASON 'a drill'");
-        let elsewhere = quorate_integration::AdminClient::open(&cluster.others(&node.name)).await?;
-        ensure!(elsewhere.expect_error(&grant).await?.0 == "55000");
-        let url = quorate_integration::AdminClient::open([node]).await?.rows(&grant).await?[0].text("url")?;
-        let script = "SHOW is_superuser; CREATE ROLE \"new one\" LOGIN PASSWORD 'new';";
-        let first = driver::psql(&url, script, HEAL_LIMIT).await?;
-        ensure!(first.success && first.out.starts_with("on"), "{first:?}");
-        ensure!(!driver::psql(&url, script, HEAL_LIMIT).await?.success, "the password worked twice");
-        ensure!(logged(cluster, &node.name, "a superuser session begins")?.len() == 1);
-        ensure!(
-            admin.rows("SHOW EVENTS").await?.iter().any(|row| row.text("reason").is_ok_and(|r| r == grant))
-        );
+    let node = cluster.node(&after.primary()?.node)?;
+    let grant = format!("GRANT SUPERUSER ON {DEMO_DATABASE} REASON 'a drill'");
+    let elsewhere = quorate_integration::AdminClient::open(&cluster.others(&node.name)).await?;
+    ensure!(elsewhere.expect_error(&grant).await?.0 == "55000");
+    let url = quorate_integration::AdminClient::open([node]).await?.rows(&grant).await?[0].text("url")?;
+    let script = "SHOW is_superuser; CREATE ROLE \"new one\" LOGIN PASSWORD 'new';";
+    let first = driver::psql(&url, script, HEAL_LIMIT).await?;
+    ensure!(first.success && first.out.starts_with("on"), "{first:?}");
+    ensure!(!driver::psql(&url, script, HEAL_LIMIT).await?.success, "the password worked twice");
+    ensure!(logged(cluster, &node.name, "a superuser session begins")?.len() == 1);
+    ensure!(admin.rows("SHOW EVENTS").await?.iter().any(|row| row.text("reason").is_ok_and(|r| r == grant)));
 
-        let flood = "DO $$ BEGIN FOR i IN 1..30 LOOP RAISE LOG '%', repeat('x', 1000000); END LOOP; END $$";
-        port.session().await?.run(flood).await?;
-        let log = after.primary()?.data_directory.join("../postgres.log");
-        let is_bounded =
-            || log.metadata().is_ok_and(|log| log.len() > 30_000_000 && log.blocks() * 512 < 17 << 20);
-        quorate_integration::wait::until_true("the log's start is freed", HEAL_LIMIT, is_bounded).await?;
+    let flood = "DO $$ BEGIN FOR i IN 1..30 LOOP RAISE LOG '%', repeat('x', 1000000); END LOOP; END $$";
+    port.session().await?.run(flood).await?;
+    let log = after.primary()?.data_directory.join("../postgres.log");
+    let is_bounded =
+        || log.metadata().is_ok_and(|log| log.len() > 30_000_000 && log.blocks() * 512 < 17 << 20);
+    quorate_integration::wait::until_true("the log's start is freed", HEAL_LIMIT, is_bounded).await?;
 
-        let url = quorate_integration::AdminClient::open([node]).await?.rows(&grant).await?[0].text("url")?;
-        let config: tokio_postgres::Config = url.parse()?;
-        let password = std::str::from_utf8(config.get_password().context("a password")?)?;
-        let granted = Endpoint::new(node.client, "quorate", password, DEMO_DATABASE).session().await?;
+    let url = quorate_integration::AdminClient::open([node]).await?.rows(&grant).await?[0].text("url")?;
+    let config: tokio_postgres::Config = url.parse()?;
+    let password = std::str::from_utf8(config.get_password().context("a password")?)?;
+    let granted = Endpoint::new(node.client, "quorate", password, DEMO_DATABASE).session().await?;
 
-        // The socket admits the daemon as a role that has just been made.
-        granted.run("GRANT CONNECT ON DATABASE app TO \"new one\"").await?;
-        Endpoint::new(port.port, "new one", "new", DEMO_DATABASE).session().await?.run("SELECT 1").await?;
+    // The socket admits the daemon as a role that has just been made.
+    granted.run("GRANT CONNECT ON DATABASE app TO \"new one\"").await?;
+    Endpoint::new(port.port, "new one", "new", DEMO_DATABASE).session().await?.run("SELECT 1").await?;
 
-        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
-        let end = granted.wait_end(HEAL_LIMIT).await?;
-        ensure!(end.code.as_deref() == Some("57P01"), "a superuser session outlives its backend: {end:?}");
-        Ok(())
-    });
+    admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+    let end = granted.wait_end(HEAL_LIMIT).await?;
+    ensure!(end.code.as_deref() == Some("57P01"), "a superuser session outlives its backend: {end:?}");
+    Ok(())
 }
