@@ -262,18 +262,18 @@ async fn serve_streams(peers: &Arc<Peers>, from: NodeId, stream: TlsStream<ReadA
         let mut streams = JoinSet::new();
         loop {
             tokio::select! {
-                            Some(_) = streams.join_next() => {}
-                            Some(Opened { kind, hello, stream }) = to_serve.recv() => {
-                                let handler = StreamKind::from_wire(kind).and_then(|kind| peers.stream_handler(kind));
-                                // Dropping a stream without a handler resets it.
-                                if let Some(handler) = handler {
-                                    streams.spawn(once("transport.stream", async move {
-                                        handler.accept(from, hello, PeerStream::shared(stream)).await;
-            }));
-                                }
-                            }
-                            else => std::future::pending().await,
-                        }
+                Some(_) = streams.join_next() => {}
+                Some(Opened { kind, hello, stream }) = to_serve.recv() => {
+                    let handler = StreamKind::from_wire(kind).and_then(|kind| peers.stream_handler(kind));
+                    // Dropping a stream without a handler resets it.
+                    if let Some(handler) = handler {
+                        streams.spawn(once("transport.stream", async move {
+                            handler.accept(from, hello, PeerStream::shared(stream)).await;
+                        }));
+                    }
+                }
+                else => std::future::pending().await,
+            }
         }
     };
     tokio::select! {

@@ -11,8 +11,7 @@ use crate::protocol::{
 };
 use quorate_model::settings::COPY_RATE;
 use quorate_model::{Database, Epoch};
-use quorate_tasks::spawn_blocking;
-use quorate_tasks::waiting;
+use quorate_tasks::{spawn_blocking, waiting};
 use quorate_transport::{Request, TypedCalls};
 use std::collections::BTreeSet;
 use std::io::Write;
