@@ -1,7 +1,7 @@
 //! Evaluates what the nodes have found out about their machines and the ways between them. Pure.
 
 use crate::inspection::{Examination, Vitals};
-use crate::problems::{Problem, ProblemSubject};
+use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::survey::of_missing_backups;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
@@ -51,167 +51,217 @@ pub struct NodeFindings {
     pub unwell: Vec<String>,
 }
 
-struct Check {
-    name: &'static str,
-    result: &'static str,
-    hint: &'static str,
+/// A check that has run.
+pub struct DoctorCheck {
+    pub name: &'static str,
+    /// What the check says if it has no findings.
+    pub fine: String,
+    pub findings: Vec<DoctorFinding>,
 }
 
-impl Check {
-    fn evaluate(self, fine: String, mut faults: Vec<String>) -> Vec<CheckResult> {
-        let Check { name: check, result, hint } = self;
+pub struct DoctorFinding {
+    pub problem: Problem,
+    /// The short form, which stands beside the check's name.
+    pub detail: String,
+}
+
+impl DoctorFinding {
+    /// The column `result` of `CHECK CLUSTER`.
+    pub fn result(&self) -> &'static str {
+        if self.problem.severity() == ProblemSeverity::Note { "warning" } else { "failed" }
+    }
+}
+
+/// Makes a check's problem from a finding's detail.
+type KindOfDetail = fn(String) -> ProblemKind;
+
+fn check(
+    name: &'static str,
+    fine: String,
+    faults: impl IntoIterator<Item = (ProblemSubject, String)>,
+    kind: KindOfDetail,
+) -> DoctorCheck {
+    let mut findings = Vec::new();
+    for (subject, detail) in faults {
+        let problem = Problem::new(subject, kind(detail.clone()));
+        findings.push(DoctorFinding { problem, detail });
+    }
+    DoctorCheck { name, fine, findings }
+}
+
+/// A fault whose detail begins with its node's name.
+fn node_fault(map: &PartitionMap, node: NodeId, text: &str) -> (ProblemSubject, String) {
+    let name = map.name_of(node);
+    let detail = format!("{name}: {text}");
+    (ProblemSubject::Node(name), detail)
+}
+
+#[deprecated(note = "use `evaluate_nodes`; the map, databases and backups have `Problem`s")]
+pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let mut rows = Vec::new();
+    let mut add = |check: &'static str,
+                   result: &'static str,
+                   hint: &'static str,
+                   fine: &str,
+                   mut faults: Vec<String>| {
         if faults.is_empty() {
-            return vec![CheckResult { check, result: "ok", detail: fine, hint: None }];
+            rows.push(CheckResult { check, result: "ok", detail: fine.to_owned(), hint: None });
         }
         if faults.len() > MAX_FINDINGS {
             let more = faults.split_off(MAX_FINDINGS).len();
             faults.push(format!("and {more} more"));
         }
-        faults.into_iter().map(|detail| CheckResult { check, result, detail, hint: Some(hint) }).collect()
+        rows.extend(faults.into_iter().map(|detail| CheckResult { check, result, detail, hint: Some(hint) }));
+    };
+    let cluster = ProblemSubject::Cluster(String::new());
+    for DoctorCheck { name, fine, findings } in evaluate_nodes(map, &cluster, found) {
+        let result = findings.first().map_or("ok", DoctorFinding::result);
+        let hint = findings.first().map_or("", |first| first.problem.kind.spec().next_step);
+        add(name, result, hint, &fine, findings.into_iter().map(|finding| finding.detail).collect());
     }
+    let of_map = Vec::from_iter(found.map_fault.clone());
+    let of_backups = Vec::from_iter(lack_of_backups(map));
+    add("map", "failed", "quorate status names the next step.", "a majority confirms it", of_map);
+    add("databases", "failed", "quorate status follows them.", "no known fault", found.unwell.clone());
+    add("backups", "warning", BACKUPS_HINT, "every database has an archive", of_backups);
+    rows
 }
 
-fn failed(name: &'static str, hint: &'static str) -> Check {
-    Check { name, result: "failed", hint }
-}
-
-fn warning(name: &'static str, hint: &'static str) -> Check {
-    Check { name, result: "warning", hint }
-}
-
-#[deprecated(note = "use `evaluate_nodes`; the map, databases and backups have `Problem`s")]
-pub fn evaluate(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
-    let majority = failed("map", "quorate status names the next step.")
-        .evaluate("a majority confirms it".to_owned(), found.map_fault.iter().cloned().collect());
-    let databases = failed("databases", "quorate status follows them.")
-        .evaluate("no known fault".to_owned(), found.unwell.clone());
-    let backups = warning("backups", BACKUPS_HINT)
-        .evaluate("every database has an archive".to_owned(), lack_of_backups(map).into_iter().collect());
-    [evaluate_nodes(map, found), majority, databases, backups].into_iter().flatten().collect()
-}
-
-pub fn evaluate_nodes(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
-    let members = || map.nodes.values().filter(|node| !map.roster.removed.contains(&node.id));
-    let silent = members().filter(|node| !found.examinations.contains_key(&node.id));
-    let nodes = failed("nodes", "Start it. The other checks leave it out.").evaluate(
-        format!("all {} answer", members().count()),
-        silent.map(|node| format!("{} does not answer", node.name)).collect(),
-    );
-    let warnings = map.nodes.values().flat_map(|node| {
-        crate::isolation::warnings(map, node.id).into_iter().map(|text| format!("{}: {text}", node.name))
-    });
-    let access = warning("access", "See the manual's page on access.")
-        .evaluate("no known fault".to_owned(), warnings.collect());
-    let key = alike(map, failed("key", "Run ROTATE CLUSTER KEY, which gives all nodes the same."), &|node| {
-        Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?))
-    });
-    let password = alike(
-        map,
-        warning("password", "ALTER OPERATOR admin PASSWORD '…' gives all nodes the same."),
-        // The digest depends on the cluster key too.
-        &|node| {
-            Some(format!(
-                "admin password {}",
-                map.node_facts
-                    .get(&node)?
-                    .get(PASSWORD_FACT)
-                    .filter(|_| key.len() == 1 && key[0].hint.is_none())?
-            ))
-        },
-    );
-    let unfinished = map.cluster_settings.iter().filter(|(name, _)| name.starts_with(ROTATION_PREFIX));
-    // The region key goes with the last region.
-    let unfinished = unfinished.filter(|(name, _)| !name.ends_with(".region") || map.regions.key.is_some());
-    let mut rotation = warning("rotation", "Begin it again, or the former secret is still accepted.")
-        .evaluate(
-            String::new(),
-            unfinished.map(|(_, statement)| format!("{statement} has begun and not ended")).collect(),
-        );
-    rotation.retain(|found| found.hint.is_some());
-    [
-        nodes,
-        ports(map, found),
-        clocks(map, found),
-        machines(map, found),
-        versions(map, found),
-        access,
-        key,
-        password,
-        rotation,
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+/// `cluster` is the subject of the findings that blame no single node.
+pub fn evaluate_nodes(
+    map: &PartitionMap,
+    cluster: &ProblemSubject,
+    found: &NodeFindings,
+) -> Vec<DoctorCheck> {
+    let mut checks = vec![answers(map, found)];
+    checks.extend(ports(map, found));
+    checks.push(clocks(map, found));
+    checks.extend(machines(map, found));
+    checks.extend(versions(map, cluster, found));
+    checks.push(access(map));
+    checks.extend(secrets(map, cluster));
+    checks.extend(rotations(map, cluster));
+    checks
 }
 
 pub fn lack_of_backups(map: &PartitionMap) -> Option<String> {
     Some(Problem::new(ProblemSubject::Cluster(String::new()), of_missing_backups(map)?).message())
 }
 
-fn ports(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
-    let (mut tcp, mut udp, mut ways) = (Vec::new(), Vec::new(), 0);
+fn answers(map: &PartitionMap, found: &NodeFindings) -> DoctorCheck {
+    let members = || map.nodes.values().filter(|node| !map.roster.removed.contains(&node.id));
+    let silent = members().filter(|node| !found.examinations.contains_key(&node.id));
+    let faults = silent
+        .map(|node| (ProblemSubject::Node(node.name.clone()), format!("{} does not answer", node.name)));
+    let fine = format!("all {} answer", members().count());
+    check("nodes", fine, faults, |detail| ProblemKind::NodeNotExamined { detail })
+}
+
+fn access(map: &PartitionMap) -> DoctorCheck {
+    let mut faults = Vec::new();
+    for node in map.nodes.values() {
+        let warnings = crate::isolation::warnings(map, node.id);
+        faults.extend(warnings.into_iter().map(|text| node_fault(map, node.id, text)));
+    }
+    check("access", "no known fault".to_owned(), faults, |detail| ProblemKind::AccessUnsafe { detail })
+}
+
+fn secrets(map: &PartitionMap, cluster: &ProblemSubject) -> [DoctorCheck; 2] {
+    let key_of = |node: NodeId| Some(format!("cluster key {}", map.node_facts.get(&node)?.get(KEY_FACT)?));
+    let key = alike(map, cluster, "key", &key_of, |detail| ProblemKind::ClusterKeysDiffer { detail });
+    // The password's digest depends on the cluster key too.
+    let is_comparable = key.findings.is_empty();
+    let password_of = |node: NodeId| {
+        let digest = map.node_facts.get(&node)?.get(PASSWORD_FACT)?;
+        is_comparable.then(|| format!("admin password {digest}"))
+    };
+    let password =
+        alike(map, cluster, "password", &password_of, |detail| ProblemKind::AdminPasswordsDiffer { detail });
+    [key, password]
+}
+
+/// This check is listed only while it has findings.
+fn rotations(map: &PartitionMap, cluster: &ProblemSubject) -> Option<DoctorCheck> {
+    let unfinished = map.cluster_settings.iter().filter(|(name, _)| name.starts_with(ROTATION_PREFIX));
+    // The region key goes with the last region.
+    let unfinished = unfinished.filter(|(name, _)| !name.ends_with(".region") || map.regions.key.is_some());
+    let faults =
+        unfinished.map(|(_, statement)| (cluster.clone(), format!("{statement} has begun and not ended")));
+    let rotation = check("rotation", String::new(), faults, |detail| ProblemKind::RotationBegun { detail });
+    (!rotation.findings.is_empty()).then_some(rotation)
+}
+
+/// A finding's subject is the node that is not reached.
+fn ports(map: &PartitionMap, found: &NodeFindings) -> [DoctorCheck; 2] {
+    let mut tcp = Vec::new();
+    let mut udp = Vec::new();
+    let mut ways = 0;
     for (from, examination) in &found.examinations {
         for (to, answers) in examination.reached.iter().filter(|(to, _)| found.examinations.contains_key(to))
         {
-            let way = || format!("{} does not reach {}", map.name_of(*from), map.name_of(*to));
+            let way = || {
+                let detail = format!("{} does not reach {}", map.name_of(*from), map.name_of(*to));
+                (ProblemSubject::Node(map.name_of(*to)), detail)
+            };
             tcp.extend((!answers).then(way));
             udp.extend(found.arrivals.get(to).is_some_and(|heard| !heard.contains(from)).then(way));
             ways += 1;
         }
     }
-    let hint = "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
-    let evaluate = |name, faults| failed(name, hint).evaluate(format!("all {ways} ways pass"), faults);
-    evaluate("tcp", tcp).into_iter().chain(evaluate("udp", udp)).collect()
+    let fine = format!("all {ways} ways pass");
+    [
+        check("tcp", fine.clone(), tcp, |detail| ProblemKind::TcpBlocked { detail }),
+        check("udp", fine, udp, |detail| ProblemKind::UdpBlocked { detail }),
+    ]
 }
 
-fn clocks(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+fn clocks(map: &PartitionMap, found: &NodeFindings) -> DoctorCheck {
     let off = found.vitals.iter().filter_map(|(node, (asked, vitals))| {
-        let (behind, ahead) =
-            (asked.start().saturating_sub(vitals.unix_ms), vitals.unix_ms.saturating_sub(*asked.end()));
+        let behind = asked.start().saturating_sub(vitals.unix_ms);
+        let ahead = vitals.unix_ms.saturating_sub(*asked.end());
         let (ms, how) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };
-        (ms > MAX_CLOCK_OFFSET_MS)
-            .then(|| format!("{} is {} s {how} the node that was asked", map.name_of(*node), ms / 1_000))
+        let name = map.name_of(*node);
+        let detail = format!("{name} is {} s {how} the node that was asked", ms / 1_000);
+        (ms > MAX_CLOCK_OFFSET_MS).then_some((ProblemSubject::Node(name), detail))
     });
-    warning("clocks", "Run NTP on all nodes.")
-        .evaluate(format!("within {} s", MAX_CLOCK_OFFSET_MS / 1_000), off.collect())
+    let fine = format!("within {} s", MAX_CLOCK_OFFSET_MS / 1_000);
+    check("clocks", fine, off, |detail| ProblemKind::ClockOffset { detail })
 }
 
-fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+fn machines(map: &PartitionMap, found: &NodeFindings) -> [DoctorCheck; 3] {
     let slow = found.examinations.iter().filter_map(|(node, examination)| match examination.flush_ms {
-        None => Some(format!("{}: flushes fail or hang", map.name_of(*node))),
-        Some(ms) => (ms > MAX_FLUSH_MS).then(|| format!("{}: {ms} ms", map.name_of(*node))),
+        None => Some(node_fault(map, *node, "flushes fail or hang")),
+        Some(ms) => (ms > MAX_FLUSH_MS).then(|| node_fault(map, *node, &format!("{ms} ms"))),
     });
     let slowest =
         found.examinations.values().filter_map(|examination| examination.flush_ms).max().unwrap_or(0);
-    let flush =
-        warning("flush", "Every commit waits for two flushes. Look at that disk and at who else uses it.")
-            .evaluate(format!("at most {slowest} ms"), slow.collect());
+    let fine = format!("at most {slowest} ms");
+    let flush = check("flush", fine, slow, |detail| ProblemKind::FlushSlow { detail });
 
     let free = Vec::from_iter(
         found.vitals.iter().map(|(node, (_, vitals))| (*node, vitals.shared_memory.map_or(0, |room| room.0))),
     );
     let small = free.iter().filter(|(_, free)| *free < MIN_SHARED_MEMORY);
+    let small = small.map(|(node, free)| node_fault(map, *node, &format!("{} free", Size(*free))));
     let least = Size(free.iter().map(|(_, free)| *free).min().unwrap_or(0));
-    let shared = warning("/dev/shm", "Parallel queries need it. Enlarge it; in Compose with shm_size.")
-        .evaluate(
-            format!("at least {least} free"),
-            small.map(|(node, free)| format!("{}: {} free", map.name_of(*node), Size(*free))).collect(),
-        );
+    let fine = format!("at least {least} free");
+    let shared = check("/dev/shm", fine, small, |detail| ProblemKind::SharedMemoryLow { detail });
 
     let without = found.throttles.iter().filter(|(_, report)| !report.has_cpu_groups());
-    let groups = warning(
-        "cgroups",
-        "cpu and cpu_max of objectives have no effect there. The package's unit delegates them.",
-    )
-    .evaluate(
-        "processors can be shared".to_owned(),
-        without.map(|(node, report)| format!("{}: {}", map.name_of(*node), report.shares)).collect(),
-    );
-    [flush, shared, groups].into_iter().flatten().collect()
+    let without = without.map(|(node, report)| node_fault(map, *node, &report.shares));
+    let fine = "processors can be shared".to_owned();
+    let groups = check("cgroups", fine, without, |detail| ProblemKind::CgroupsMissing { detail });
+    [flush, shared, groups]
 }
 
 /// Has a finding for each value, if the nodes differ.
-fn alike(map: &PartitionMap, check: Check, of: &dyn Fn(NodeId) -> Option<String>) -> Vec<CheckResult> {
+fn alike(
+    map: &PartitionMap,
+    cluster: &ProblemSubject,
+    name: &'static str,
+    of: &dyn Fn(NodeId) -> Option<String>,
+    kind: KindOfDetail,
+) -> DoctorCheck {
     let mut nodes = BTreeMap::<String, Vec<String>>::new();
     for node in map.nodes.values() {
         of(node.id).into_iter().for_each(|version| nodes.entry(version).or_default().push(node.name.clone()));
@@ -222,37 +272,23 @@ fn alike(map: &PartitionMap, check: Check, of: &dyn Fn(NodeId) -> Option<String>
     let differing = nodes
         .iter()
         .filter(|_| nodes.len() > 1)
-        .map(|(version, names)| format!("{version} on {}", some(names)));
-    check.evaluate(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
+        .map(|(version, names)| (cluster.clone(), format!("{version} on {}", some(names))));
+    check(name, nodes.keys().next().cloned().unwrap_or_default(), differing, kind)
 }
 
-fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+fn versions(map: &PartitionMap, cluster: &ProblemSubject, found: &NodeFindings) -> [DoctorCheck; 3] {
+    let release = |node: NodeId| Some(map.nodes.get(&node)?.version.clone());
+    let postgres = |node: NodeId| Some(found.examinations.get(&node)?.postgres.clone());
     let collations = |node| {
         let of_majors =
             map.installed_majors(node)?.into_iter().filter_map(|major| map.node_collations(node, major));
         Some(Vec::from_iter(BTreeSet::from_iter(of_majors)).join("; "))
     };
     [
-        alike(map, warning("quorate", "Finish the upgrade."), &|node| {
-            Some(map.nodes.get(&node)?.version.clone())
-        }),
-        alike(
-            map,
-            warning(
-                "postgres",
-                "Install the same everywhere; quorate upgrade --postgres restarts the nodes.",
-            ),
-            &|node| Some(found.examinations.get(&node)?.postgres.clone()),
-        ),
-        alike(
-            map,
-            warning("collations", "Indexes of text may be wrong after a failover. See SHOW DATABASES."),
-            &collations,
-        ),
+        alike(map, cluster, "quorate", &release, |detail| ProblemKind::ReleasesDiffer { detail }),
+        alike(map, cluster, "postgres", &postgres, |detail| ProblemKind::PostgresDiffers { detail }),
+        alike(map, cluster, "collations", &collations, |detail| ProblemKind::CollationsDiffer { detail }),
     ]
-    .into_iter()
-    .flatten()
-    .collect()
 }
 
 #[cfg(test)]
@@ -281,9 +317,21 @@ mod tests {
                 Vitals { unix_ms: 9_000, shared_memory: Some((1 << 30, 1 << 30)), ..Vitals::default() };
             found.vitals.insert(id, (5_000..=9_500, vitals));
         }
+        let cluster = ProblemSubject::Cluster("prod".to_owned());
         let faults = |found: &NodeFindings| {
-            let faulty = evaluate_nodes(&map, found).into_iter().filter(|row| row.result != "ok");
-            Vec::from_iter(faulty.map(|row| format!("{}: {}", row.check, row.detail)))
+            let mut lines = Vec::new();
+            for DoctorCheck { name, findings, .. } in evaluate_nodes(&map, &cluster, found) {
+                for finding in findings {
+                    let code = finding.problem.code();
+                    let subject = finding.problem.subject.name();
+                    lines.push(format!(
+                        "{name}: {} ({}, {code}, {subject})",
+                        finding.detail,
+                        finding.result()
+                    ));
+                }
+            }
+            lines
         };
         assert_eq!(faults(&found), [""; 0]);
 
@@ -302,14 +350,14 @@ mod tests {
             ),
         );
         let expected = [
-            "nodes: n3 does not answer",
-            "tcp: n1 does not reach n2",
-            "udp: n2 does not reach n1",
-            "clocks: n2 is 3 s ahead of the node that was asked",
-            "flush: n1: 80 ms",
-            "/dev/shm: n2: 64 MB free",
-            "postgres: 15.1 on n2",
-            "postgres: 15.2 on n1",
+            "nodes: n3 does not answer (failed, node_not_examined, n3)",
+            "tcp: n1 does not reach n2 (failed, tcp_blocked, n2)",
+            "udp: n2 does not reach n1 (failed, udp_blocked, n1)",
+            "clocks: n2 is 3 s ahead of the node that was asked (warning, clock_offset, n2)",
+            "flush: n1: 80 ms (warning, flush_slow, n1)",
+            "/dev/shm: n2: 64 MB free (warning, shared_memory_low, n2)",
+            "postgres: 15.1 on n2 (warning, postgres_differs, prod)",
+            "postgres: 15.2 on n1 (warning, postgres_differs, prod)",
         ];
         assert_eq!(faults(&found), expected);
     }

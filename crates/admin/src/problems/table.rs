@@ -111,6 +111,50 @@ problems! {
         "The node's drain ({goal}) is done.",
         "When the maintenance is over, run `quorate undrain {name}`.";
 
+    // Machines. Only `CHECK CLUSTER` finds these, and it shows no state.
+    NodeNotExamined { detail: String } = "node_not_examined", Degraded, "",
+        "The node was not examined: {detail}.",
+        "Start it. The other checks leave it out.";
+    TcpBlocked { detail: String } = "tcp_blocked", Degraded, "",
+        "The node's peer port fails over TCP: {detail}.",
+        "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
+    UdpBlocked { detail: String } = "udp_blocked", Degraded, "",
+        "The node's peer port fails over UDP: {detail}.",
+        "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
+    ClockOffset { detail: String } = "clock_offset", Note, "",
+        "The node's clock differs: {detail}.",
+        "Run NTP on all nodes.";
+    FlushSlow { detail: String } = "flush_slow", Note, "",
+        "The disk is slow on {detail}.",
+        "Every commit waits for two flushes. Look at that disk and at who else uses it.";
+    SharedMemoryLow { detail: String } = "shared_memory_low", Note, "",
+        "There is little room in /dev/shm on {detail}.",
+        "Parallel queries need it. Enlarge it; in Compose with shm_size.";
+    CgroupsMissing { detail: String } = "cgroups_missing", Note, "",
+        "Processors cannot be shared on {detail}.",
+        "The settings cpu and cpu_max have no effect there. Use the package's unit, which delegates cgroups.";
+    AccessUnsafe { detail: String } = "access_unsafe", Note, "",
+        "A protection is missing on {detail}.",
+        "See the manual's page on access.";
+    ReleasesDiffer { detail: String } = "releases_differ", Note, "",
+        "The nodes run different versions of Quorate: {detail}.",
+        "Finish the upgrade.";
+    PostgresDiffers { detail: String } = "postgres_differs", Note, "",
+        "The nodes have different versions of PostgreSQL: {detail}.",
+        "Install the same everywhere; `quorate upgrade --postgres` restarts the nodes.";
+    CollationsDiffer { detail: String } = "collations_differ", Note, "",
+        "The nodes have different collation libraries: {detail}.",
+        "Indexes of text may be wrong after a failover. See `SHOW DATABASES`.";
+    ClusterKeysDiffer { detail: String } = "cluster_keys_differ", Degraded, "",
+        "The nodes have different keys: {detail}.",
+        "Run `ROTATE CLUSTER KEY`, which gives all nodes the same.";
+    AdminPasswordsDiffer { detail: String } = "admin_passwords_differ", Note, "",
+        "The nodes have different passwords: {detail}.",
+        "`ALTER OPERATOR admin PASSWORD '…'` gives all nodes the same.";
+    RotationBegun { detail: String } = "rotation_begun", Note, "",
+        "A rotation is running or has stopped: {detail}.",
+        "Begin it again, or the former secret is still accepted.";
+
     // Background tasks.
     TaskFailing { task: String, error: String } = "task_failing", Degraded, "impaired",
         "The task {task} keeps failing: {error}.",

@@ -3,11 +3,11 @@
 use super::StatementSpec;
 use super::show_status::{cluster_subject, database_faults};
 use super::show_tasks::{ask_nodes, task_problems};
-use crate::checks::{MAX_FINDINGS, NodeFindings, evaluate_nodes};
+use crate::checks::{DoctorCheck, DoctorFinding, MAX_FINDINGS, NodeFindings, evaluate_nodes};
 use crate::fleet::{inspect_node, inspect_nodes};
 use crate::inspection::{ExamineNode, InspectArrivals, InspectVitals};
 use crate::permission::Permission;
-use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
+use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -32,10 +32,11 @@ const COLUMNS: &[Column] = &[
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
     text("hint", "What to do, or NULL."),
-    text(
-        "code",
-        "For a finding about the map, databases, backups or tasks, the [problem's code](problems.md). Otherwise NULL.",
-    ),
+    text("code", "The [problem's code](problems.md). NULL, like the next columns, if the row is no finding."),
+    text("severity", "note for a warning; degraded or critical for a failure."),
+    text("subject", "What the problem is about, as in SHOW STATUS."),
+    text("name", "The subject's name."),
+    text("message", "The problem in whole sentences."),
 ];
 
 #[derive(Debug)]
@@ -81,10 +82,8 @@ impl AdminStatement for CheckCluster {
             }
         }
         let of_tasks = task_problems(context, &map, task_reports, &silent).await;
-        let mut rows: Vec<ResultRow> = evaluate_nodes(&map, &found)
-            .into_iter()
-            .map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into(), Null])
-            .collect();
+        let checks = evaluate_nodes(&map, &cluster_subject(context), &found);
+        let mut rows = Vec::from_iter(checks.iter().flat_map(|check| check_rows(check, None)));
         let of_map = faults.as_ref().err().cloned();
         let of_backups = of_missing_backups(&map).map(|kind| Problem::new(cluster_subject(context), kind));
         rows.extend(problem_rows("map", "a majority confirms it", of_map.as_slice()));
@@ -95,35 +94,64 @@ impl AdminStatement for CheckCluster {
     }
 }
 
-/// A row for each of a check's first problems, or one that says `fine`.
-fn problem_rows(check: &str, fine: &str, problems: &[Problem]) -> Vec<ResultRow> {
-    if problems.is_empty() {
-        return vec![vec![check.into(), "ok".into(), fine.into(), Null, Null]];
-    }
-    let mut rows = Vec::new();
-    for problem in problems.iter().take(MAX_FINDINGS) {
-        let result = if problem.severity() == ProblemSeverity::Note { "warning" } else { "failed" };
+/// The rows of a check whose problems `SHOW STATUS` has too.
+fn problem_rows(name: &'static str, fine: &str, problems: &[Problem]) -> Vec<ResultRow> {
+    let findings = problems.iter().map(|problem| {
         let detail = match &problem.subject {
             ProblemSubject::Cluster(_) => problem.message(),
             subject => format!("{}: {}", subject.name(), problem.message()),
         };
+        DoctorFinding { problem: problem.clone(), detail }
+    });
+    let check = DoctorCheck { name, fine: fine.to_owned(), findings: findings.collect() };
+    check_rows(&check, Some("quorate status -v lists all."))
+}
+
+/// A row for each of a check's first findings and one for the rest, or one that says that it is fine.
+fn check_rows(check: &DoctorCheck, hint_for_rest: Option<&str>) -> Vec<ResultRow> {
+    let summary = |result: &str, detail: &str, hint: Option<String>| {
+        let mut row: ResultRow = vec![check.name.into(), result.into(), detail.into(), hint.into()];
+        row.resize(COLUMNS.len(), Null);
+        row
+    };
+    if check.findings.is_empty() {
+        return vec![summary("ok", &check.fine, None)];
+    }
+    let (shown, rest) = check.findings.split_at(check.findings.len().min(MAX_FINDINGS));
+    let mut rows: Vec<ResultRow> = Vec::new();
+    for finding in shown {
+        let problem = &finding.problem;
         rows.push(vec![
-            check.into(),
-            result.into(),
-            detail.into(),
+            check.name.into(),
+            finding.result().into(),
+            finding.detail.as_str().into(),
             problem.next_step().into(),
             problem.code().into(),
+            problem.severity().name().into(),
+            problem.subject.kind().into(),
+            problem.subject.name().into(),
+            problem.message().into(),
         ]);
     }
-    if problems.len() > MAX_FINDINGS {
-        let more = format!("and {} more", problems.len() - MAX_FINDINGS);
-        rows.push(vec![
-            check.into(),
-            "failed".into(),
-            more.into(),
-            "quorate status -v lists all.".into(),
-            Null,
-        ]);
+    if let Some(worst) = rest.iter().max_by_key(|finding| finding.problem.severity()) {
+        let hint = hint_for_rest.map_or_else(|| worst.problem.next_step(), str::to_owned);
+        rows.push(summary(worst.result(), &format!("and {} more", rest.len()), Some(hint)));
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::result::ResultValue;
+
+    #[test]
+    fn many_warnings_fail_no_check_and_every_row_has_all_columns() {
+        let kind = ProblemKind::FlushSlow { detail: "n1: 80 ms".to_owned() };
+        let problems = vec![Problem::new(ProblemSubject::Node("n1".to_owned()), kind); MAX_FINDINGS + 2];
+        let rows = problem_rows("flush", "fast", &problems);
+        assert_eq!(rows.len(), MAX_FINDINGS + 1);
+        assert!(rows.iter().all(|row| row.len() == COLUMNS.len() && row[1] == ResultValue::from("warning")));
+        assert_eq!(rows[0][4..8], ["flush_slow", "note", "node", "n1"].map(ResultValue::from));
+    }
 }
