@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 
 /// A panic, or an exit because of a fault, is a problem for this long.
 pub const RECENT_MS: u64 = 15 * 60_000;
-/// What keeps a database awake while its sleep waits for its turn.
-pub const SLEEP_IS_QUEUED: &str = "its node's work queue";
 /// A node reports so many tasks, the worst first.
 const MAX_ROWS: usize = 5_000;
 

@@ -98,14 +98,11 @@ impl From<ArchiveError> for SqlError {
             ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
                 (SqlError::IO, "Choose another point of SHOW RESTORE POINTS.")
             }
-            _ => (SqlError::IO, STORE_HINT),
+            _ => (SqlError::IO, "Check the address, the store and the node's credentials."),
         };
         SqlError::new(code, error.to_string()).hint(hint)
     }
 }
-
-/// The hint for a store that cannot be used.
-pub const STORE_HINT: &str = "Check the address, the store and this node's credentials.";
 
 /// An error with its sources, without the layers that only quote the next one and name the request.
 pub(crate) fn cause_of(error: &dyn std::error::Error) -> String {

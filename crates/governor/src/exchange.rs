@@ -3,9 +3,8 @@
 
 use super::board::Board;
 use super::metering::UsageMeter;
-use super::records::Condition;
+use super::records::{Condition, WorkingShares};
 use super::siblings::UseReport;
-use crate::records::{CGROUP_V1, CGROUP_V2};
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, Extensible, NodeId, PartitionMap};
 use quorate_tasks::spawn_once;
@@ -49,7 +48,7 @@ pub struct ThrottleReport {
 
 impl ThrottleReport {
     pub fn has_cpu_groups(&self) -> bool {
-        [CGROUP_V1, CGROUP_V2].contains(&self.shares.as_str())
+        WorkingShares::decode(&self.shares).is_some()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The values that pass between the watchers, the board and the cycle.
 
 use quorate_model::{DatabaseId, Objective, ReplicaId, ServerId};
+use quorate_throttle::cgroup::CgroupVersion;
 use quorate_throttle::process::ProcessRole;
 use quorate_throttle::replay::ReplayLoad;
 use quorate_throttle::{Level, Resource, Verdict};
@@ -8,9 +9,24 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The values of `shares` in the report of a node whose CPU groups work. They are part of the protocol.
-pub(crate) const CGROUP_V1: &str = "cgroup v1";
-pub(crate) const CGROUP_V2: &str = "cgroup v2";
+/// The value of `shares` in the report of a node whose CPU groups work. Its texts are part of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WorkingShares(pub CgroupVersion);
+
+impl WorkingShares {
+    pub(crate) fn encode(self) -> &'static str {
+        match self.0 {
+            CgroupVersion::V1 => "cgroup v1",
+            CgroupVersion::V2 => "cgroup v2",
+        }
+    }
+
+    /// Any other text says why the groups do not work.
+    pub(crate) fn decode(text: &str) -> Option<WorkingShares> {
+        let all = [CgroupVersion::V1, CgroupVersion::V2].map(WorkingShares);
+        all.into_iter().find(|shares| shares.encode() == text)
+    }
+}
 
 /// A database with a replica here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -109,4 +125,16 @@ pub struct Condition {
     pub busy: Option<String>,
     /// The free space and the threshold that it is below.
     pub short_of_space: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_working_shares_are_frozen() {
+        assert_eq!(WorkingShares::decode("cgroup v1"), Some(WorkingShares(CgroupVersion::V1)));
+        assert_eq!(WorkingShares::decode("cgroup v2"), Some(WorkingShares(CgroupVersion::V2)));
+        assert_eq!(WorkingShares::decode("none: read-only"), None);
+    }
 }

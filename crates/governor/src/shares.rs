@@ -2,13 +2,13 @@
 //! only ever had one server without limits.
 
 use super::board::Board;
-use super::records::{CGROUP_V1, CGROUP_V2, Judged};
+use super::records::{Judged, WorkingShares};
 use parking_lot::Mutex;
 use quorate_clock::background;
 use quorate_model::{ServerId, Term};
 use quorate_proxy::CpuTreatment;
 use quorate_tasks::{Backoff, NextRun, Task, TaskResult, run_blocking};
-use quorate_throttle::cgroup::{self, CgroupVersion, CpuClaim, CpuGroup, CpuGroups, CpuShare};
+use quorate_throttle::cgroup::{self, CpuClaim, CpuGroup, CpuGroups, CpuShare};
 use quorate_throttle::priorities;
 use quorate_throttle::process::{self, ProcessRole};
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ pub fn clean_up() {
 }
 
 fn name(groups: &CpuGroups) -> String {
-    if groups.version() == CgroupVersion::V1 { CGROUP_V1 } else { CGROUP_V2 }.to_owned()
+    WorkingShares(groups.version()).encode().to_owned()
 }
 
 pub struct ShareTask {

@@ -29,6 +29,27 @@ pub fn ends_only_backend(body: &[u8]) -> bool {
 /// there (`SyncRepWaitForLSN`). A gate sends this text to the session's node, which compares it, so it must not change.
 pub const SIGNALLED_IN_COMMIT: &str = "the server closed the connection while its commit waited";
 
+/// When a backend has closed its connection. Between nodes it travels as the reason of the stream's end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackendClosure {
+    /// See [`SIGNALLED_IN_COMMIT`].
+    InCommit,
+    Other,
+}
+
+impl BackendClosure {
+    pub(crate) fn encode(self) -> &'static str {
+        match self {
+            BackendClosure::InCommit => SIGNALLED_IN_COMMIT,
+            BackendClosure::Other => "the server closed the connection",
+        }
+    }
+
+    pub(crate) fn decode(reason: &str) -> BackendClosure {
+        if reason == SIGNALLED_IN_COMMIT { BackendClosure::InCommit } else { BackendClosure::Other }
+    }
+}
+
 /// Whether an exit message is the reply to SIGTERM.
 pub fn is_by_signal(exit: &[u8]) -> bool {
     let body = exit.get(HEADER_BYTES..).unwrap_or_default();
@@ -62,4 +83,17 @@ pub fn find_exit_message(mut rest: &[u8]) -> Option<&[u8]> {
         rest = more;
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_closure_in_a_commit_is_frozen() {
+        let sent = "the server closed the connection while its commit waited";
+        assert_eq!(BackendClosure::InCommit.encode(), sent);
+        assert_eq!(BackendClosure::decode(sent), BackendClosure::InCommit);
+        assert_eq!(BackendClosure::decode(BackendClosure::Other.encode()), BackendClosure::Other);
+    }
 }

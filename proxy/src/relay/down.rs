@@ -6,7 +6,7 @@ use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::{amended, field, is_fatal};
 use crate::pipe::buffer::NextMessage;
-use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, ends_backend, ends_only_backend};
+use crate::protocol::backend_exit::{BackendClosure, ends_backend, ends_only_backend};
 use crate::protocol::cancelled_commit::FilterAction;
 use crate::protocol::guard::refusal;
 use crate::protocol::server_statements::ServerReply;
@@ -86,9 +86,8 @@ impl Relay {
                         return step;
                     }
                     let in_commit = server.cancelled_commit.is_dropping();
-                    let why =
-                        if in_commit { SIGNALLED_IN_COMMIT } else { "the server closed the connection" }
-                            .to_owned();
+                    let closure = if in_commit { BackendClosure::InCommit } else { BackendClosure::Other };
+                    let why = closure.encode().to_owned();
                     return Step::Event(if self.client_state.ended {
                         RelayEvent::ClientClosed
                     } else if server.permit.is_some() {

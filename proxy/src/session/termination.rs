@@ -8,7 +8,7 @@ use super::primary_watcher::PrimaryWatcher;
 use super::tickets::SUPERUSER;
 use super::{ClientSession, Flow};
 use crate::backend::abandoned::AbandonedBackend;
-use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, is_by_signal};
+use crate::protocol::backend_exit::{BackendClosure, is_by_signal};
 use crate::rpc::{StillServes, TerminateBackends};
 use crate::session_handle::{BackendId, SessionHandle};
 use quorate_model::{Feature, SqlError};
@@ -59,7 +59,8 @@ impl ClientSession {
 
     /// Whether the backend that has just ended by itself was told to, while its instance goes on.
     pub(super) async fn was_terminated(&mut self, why: &str) -> bool {
-        if why != SIGNALLED_IN_COMMIT && !is_by_signal(&self.relay.backend_exit.withheld) {
+        let in_commit = BackendClosure::decode(why) == BackendClosure::InCommit;
+        if !in_commit && !is_by_signal(&self.relay.backend_exit.withheld) {
             return false;
         }
         let question = StillServes { database: self.target.database, epoch: self.primary.entered };

@@ -227,7 +227,7 @@ impl Agent {
             report.run == RunState::Running && map.databases.get(&replica.database).is_none_or(is_settled)
         });
         let since_progress_ms = state.progress_at.map(|at| at.elapsed().as_millis() as u64);
-        report.details.is_queued = state.is_queued;
+        report.details.is_queued |= state.is_queued;
         report.details.since_progress_ms = if state.is_queued { Some(0) } else { since_progress_ms };
     }
 }

@@ -4,7 +4,6 @@
 use super::Agent;
 use super::fencing::FenceEffect;
 use super::replica::LocalReplica;
-use crate::decide::order::STILL_OPEN;
 use crate::decide::{Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderReply, PromoteReply};
 use crate::instance::{InstanceError, StopMode};
 use crate::tunnel::Route;
@@ -381,7 +380,7 @@ impl Agent {
         replica.state().check_leading(replica.id, epoch)?;
         let (kept, cut) = self.gates().park(replica.database, Duration::from_millis(drain_ms), may_cut).await;
         if cut > 0 && !may_cut {
-            return Err(OrderError::Instance(STILL_OPEN.to_owned()));
+            return Err(OrderError::still_open());
         }
         let _changing = replica.changing.lock().await;
         {

@@ -94,6 +94,8 @@ pub enum SleepReadiness {
         uses: u64,
         offer: SleepOffer,
     },
+    /// The sleep waits in the node's work queue.
+    Queued,
 }
 
 /// What a replica remembers of a change. If the daemon restarts, the steps are repeated.

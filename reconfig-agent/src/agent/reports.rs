@@ -143,8 +143,13 @@ impl Agent {
         }
         if leads {
             report.details.sleep_offer = self.standing_offer(replica);
-            if let SleepReadiness::KeptAwake(why) = &replica.state().sleep {
-                report.details.kept_awake_by = Some(why.clone());
+            match &replica.state().sleep {
+                SleepReadiness::KeptAwake(why) => report.details.kept_awake_by = Some(why.clone()),
+                SleepReadiness::Queued => {
+                    report.details.kept_awake_by = Some("its node's work queue".to_owned());
+                    report.details.is_queued = true;
+                }
+                SleepReadiness::NotDue | SleepReadiness::Ready { .. } => {}
             }
         }
         let tunnel = replica.downstream.status();

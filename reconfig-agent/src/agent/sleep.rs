@@ -8,7 +8,6 @@ use super::reconciler::ReconcileResult;
 use super::replica::{LocalReplica, SleepReadiness};
 use super::wake_queue::WakeQueue;
 use super::work_needs;
-use crate::decide::order::STILL_OPEN;
 use crate::decide::{OrderError, OrderReply};
 use crate::map::ProposeError;
 use parking_lot::Mutex;
@@ -140,7 +139,7 @@ impl Agent {
         replica.state().check_leading(replica.id, epoch)?;
         let offer = self.standing_offer(replica).ok_or_else(|| failed("it is in use again"))?;
         if self.gates().park(replica.database, DRAIN, false).await.1 > 0 {
-            return Err(failed(STILL_OPEN));
+            return Err(OrderError::still_open());
         }
         let _changing = replica.changing.lock().await;
         {

@@ -4,7 +4,7 @@ use super::decision::{Decision, EventDraft, order};
 use super::election::{ElectionInput, ElectionResult};
 use super::loss::{is_divergent, is_down};
 use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
-use super::progress::{RETIRE_REFUSED, TermProgress, Trigger};
+use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
 use super::{election, operations, ownership, placeholders, recovery, switchover};
 use quorate_model::{
@@ -15,8 +15,6 @@ use std::collections::BTreeSet;
 
 /// The failed promotions after which a new election starts.
 const PROMOTE_TRIES: u32 = 3;
-/// The reason of the election after a primary has stopped in order.
-const RETIRED: &str = "switchover";
 
 /// Whether this coordinator sent the orders of this term. Otherwise it does not know their results and must
 /// start over.
@@ -103,7 +101,7 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
 /// Whether the primary has stopped in order, for a switch to the other region.
 fn has_stopped_for_region(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
     view.map.is_draining(database)
-        && progress.trigger.as_ref().is_some_and(|trigger| trigger.reason == RETIRED)
+        && progress.trigger.as_ref().and_then(Trigger::cause) == Some(ElectionCause::Retired)
 }
 
 /// Ends the election of a switch to the other region without a primary. Otherwise one is promoted, and stopped again.
@@ -362,11 +360,11 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         return elect(format!("switchover, and {reason}"));
     }
     if progress.retired {
-        return elect(RETIRED.to_owned());
+        return elect(ElectionCause::Retired.encode().to_owned());
     }
     if let Some(failure) = progress.failures.get(&(OrderKind::Retire, from)) {
         let why = if failure.last.is_still_open() {
-            RETIRE_REFUSED
+            ElectionCause::RetireRefused.encode()
         } else {
             "switchover; the old primary did not stop in time"
         };

@@ -191,6 +191,11 @@ pub enum OrderError {
 }
 
 impl OrderError {
+    /// The refusal of a primary that stays because a transaction is open.
+    pub(crate) fn still_open() -> OrderError {
+        OrderError::Instance(STILL_OPEN.to_owned())
+    }
+
     /// Whether the primary stayed because a transaction was open.
     pub fn is_still_open(&self) -> bool {
         matches!(self, OrderError::Instance(code) if code == STILL_OPEN)
@@ -236,5 +241,13 @@ mod tests {
         assert!(of(7, 9).is_superseded_by(of(8, 1)));
         assert!(!of(7, 2).is_superseded_by(of(7, 2)), "the same order may come twice");
         assert!(!of(7, 2).is_superseded_by(of(7, 1)));
+    }
+
+    #[test]
+    fn the_refusal_for_an_open_transaction_is_frozen() {
+        let sent = "a transaction was still open";
+        assert!(matches!(OrderError::still_open(), OrderError::Instance(text) if text == sent));
+        assert!(OrderError::Instance(sent.to_owned()).is_still_open());
+        assert!(!OrderError::Instance("it did not stop".to_owned()).is_still_open());
     }
 }

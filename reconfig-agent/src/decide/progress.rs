@@ -6,8 +6,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason of the election that ends a sleep.
 pub const WAKE: &str = "it was asleep";
-/// The reason of an election after a primary has refused to retire.
-pub(super) const RETIRE_REFUSED: &str = "switchover; a transaction was still open";
+
+/// The reasons of an election on which later decisions depend. [`Trigger::reason`] is public, and carries them as text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ElectionCause {
+    Wake,
+    /// The primary has stopped in order.
+    Retired,
+    /// The primary has refused to retire.
+    RetireRefused,
+}
+
+impl ElectionCause {
+    pub(super) fn encode(self) -> &'static str {
+        match self {
+            ElectionCause::Wake => WAKE,
+            ElectionCause::Retired => "switchover",
+            ElectionCause::RetireRefused => "switchover; a transaction was still open",
+        }
+    }
+
+    fn decode(reason: &str) -> Option<ElectionCause> {
+        let all = [ElectionCause::Wake, ElectionCause::Retired, ElectionCause::RetireRefused];
+        all.into_iter().find(|cause| cause.encode() == reason)
+    }
+}
 
 /// Why a reconfiguration was begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -25,7 +48,11 @@ pub struct Trigger {
 
 impl Trigger {
     pub fn is_wake(&self) -> bool {
-        self.reason == WAKE
+        self.cause() == Some(ElectionCause::Wake)
+    }
+
+    pub(super) fn cause(&self) -> Option<ElectionCause> {
+        ElectionCause::decode(&self.reason)
     }
 
     /// A trigger without detection time, for a primary that may be healthy.
@@ -160,5 +187,19 @@ impl TermProgress {
 
     pub fn passed_barrier_of(&self, epoch: Epoch) -> bool {
         self.barrier.is_some_and(|(e, _)| e == epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_causes_are_frozen() {
+        assert_eq!(ElectionCause::decode("it was asleep"), Some(ElectionCause::Wake));
+        assert_eq!(ElectionCause::decode("switchover"), Some(ElectionCause::Retired));
+        let refused = "switchover; a transaction was still open";
+        assert_eq!(ElectionCause::decode(refused), Some(ElectionCause::RetireRefused));
+        assert_eq!(ElectionCause::decode("switchover, and n1 is down"), None);
     }
 }

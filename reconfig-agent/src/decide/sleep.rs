@@ -7,7 +7,7 @@ use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, order};
 use super::loss::{is_abandoned, is_down};
 use super::order::{OrderAction, OrderKind};
-use super::progress::{TermProgress, Trigger, WAKE};
+use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::ClusterView;
 use quorate_model::sleep::WakeCause;
 use quorate_model::{Database, DatabaseChange, ReplicaId, ReplicaState};
@@ -18,7 +18,7 @@ fn propose(change: DatabaseChange) -> Decision {
 }
 
 fn elect(view: &ClusterView<'_>, database: &Database) -> Decision {
-    Decision::Elect(Trigger::new(WAKE.to_owned(), view.me, database.current.primary))
+    Decision::Elect(Trigger::new(ElectionCause::Wake.encode().to_owned(), view.me, database.current.primary))
 }
 
 /// Whether running instances could give the database a copy that it lacks. A node that is away for a moment wakes nothing.

@@ -3,7 +3,7 @@
 use super::decision::{Decision, EventDraft, advance, end_operation, order, record_step};
 use super::order::{OrderAction, OrderKind, STILL_OPEN};
 use super::ownership::held_for;
-use super::progress::{RETIRE_REFUSED, TermProgress};
+use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
     Database, DatabaseChange, NodeId, Operation, OperationState, OperationStep, RunState, Wraparound,
@@ -58,7 +58,8 @@ pub(super) fn next_step(
     if let OperationStep::Switching { from, attempt } = operation.step
         && attempt == operation.attempt
     {
-        let was_too_early = progress.trigger.as_ref().is_some_and(|trigger| trigger.reason == RETIRE_REFUSED);
+        let was_too_early =
+            progress.trigger.as_ref().and_then(Trigger::cause) == Some(ElectionCause::RetireRefused);
         if was_too_early && (is_patient || !options.never_aborts) {
             return Some(record_step(Some(operation), OperationStep::Recorded).into_iter().collect());
         }

@@ -4,7 +4,6 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::StatementResult;
 use crate::statement::{AdminStatement, StatementContext};
-use crate::tasks::SLEEP_IS_QUEUED;
 use crate::wake;
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
 use quorate_model::{Command, Database, DatabaseId, DatabaseName, SqlError, lookup};
@@ -55,7 +54,7 @@ async fn sleeps_in_time(session: &StatementContext, id: DatabaseId) -> bool {
         }
         let reports = session.context.reports().await;
         let is_queued = reports.iter().any(|report| {
-            report.database == id && report.details.kept_awake_by.as_deref() == Some(SLEEP_IS_QUEUED)
+            report.database == id && report.details.is_queued && report.details.kept_awake_by.is_some()
         });
         if is_queued && began.elapsed() < QUEUE_LIMIT {
             deadline = Instant::now() + QUEUE_CHECK + PATIENCE;

@@ -524,3 +524,11 @@ async fn options_and_diagnostics() {
     assert_eq!(refused(&client, "SUSPECT NODE n9").await.0, "42704");
     assert_eq!(refused(&client, "FAILPOINT 'x' 'return'").await.0, "55000");
 }
+
+#[test]
+fn the_stored_refusal_of_a_duplicate_database_is_frozen() {
+    use quorate_model::{CommandError, SqlError};
+    let refusal = CommandError::database_exists("app");
+    assert!(matches!(&refusal, CommandError::AlreadyExists(what) if what == "database \"app\""));
+    assert_eq!(SqlError::from(refusal).code, SqlError::DUPLICATE_DATABASE);
+}

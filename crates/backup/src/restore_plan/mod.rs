@@ -4,6 +4,7 @@ mod finding;
 mod preparing;
 mod records;
 mod request;
+mod restored_from;
 mod stored;
 
 pub use crate::sources::ForeignArchive;
@@ -11,4 +12,5 @@ pub use finding::{find, wait_until_finished};
 pub use preparing::{ClusterState, FoundSource, prepare};
 pub use records::{is_dropped, no_archive, of_database, of_dropped};
 pub use request::{FORMS, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, at_ms, shown};
+pub use restored_from::RestoredFrom;
 pub use stored::{StoredArchive, StoredArchives, current_at};

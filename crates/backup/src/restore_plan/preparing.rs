@@ -1,6 +1,7 @@
 //! Turns a restore's request into the map's command, or refuses it before anything is fetched. Pure.
 
 use super::request::{RestoreGoal, RestoreOrigin, RestoreRequest, shown};
+use super::restored_from::RestoredFrom;
 use crate::{DatabaseDescription, FoundRestore};
 use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replacement, RestoreSpec};
@@ -82,8 +83,9 @@ pub fn prepare(
     let former = || about.settings.clone().into_iter().filter(is_kept).collect();
     facts.extend(settings.unwrap_or_else(former));
     let as_of = found.as_of.map_or_else(|| found.end.to_string(), shown);
+    let source_name = format!("{}.{}", about.server.name, about.name);
     let origin =
-        format!("{}.{} ({}) as of {as_of}", about.server.name, about.name, found.source.place.folder);
+        RestoredFrom { database: &source_name, folder: &found.source.place.folder, as_of: &as_of }.encode();
     facts.extend([IS_NEW.entry(true), (RESTORED_FROM.to_owned(), origin)]);
     let placement = place(cluster, request, source, &mut facts, notices)?;
     let only_if_lost = request.goal == RestoreGoal::Recovery;

@@ -1,7 +1,7 @@
 //! What `init` and `join` share: the options that describe a machine, its local checks, and its files.
 
 use super::output::say;
-use super::remains::{check_empty, check_unconfigured, check_unfinished, unfinished_marker};
+use super::remains::{MarkerHeading, check_empty, check_unconfigured, check_unfinished, unfinished_marker};
 use super::{CommonArgs, exit};
 use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
@@ -252,7 +252,7 @@ impl EmptyMachine {
 
     /// Comes before any other write.
     pub fn begin(&self, config: &Config) -> anyhow::Result<()> {
-        let text = format!("# {} has begun. Repeat it to finish.", self.command);
+        let text = MarkerHeading { command: self.command }.encode("has begun. Repeat it to finish.");
         write(&unfinished_marker(&self.config_file), &text, Secrecy::Public)?;
         make_directory(&config.data_dir).map(drop)
     }
@@ -269,7 +269,8 @@ impl EmptyMachine {
     pub fn finish(&self, draft: &ConfigDraft) -> anyhow::Result<()> {
         self.require_mounts(&draft.table)?;
         let marker = unfinished_marker(&self.config_file);
-        let heading = format!("# {} has written this file. The daemon reads it at its start.", self.command);
+        let heading = MarkerHeading { command: self.command }
+            .encode("has written this file. The daemon reads it at its start.");
         write(
             &marker,
             &format!("{heading}\n{}", toml::to_string(&draft.table)?.trim_end()),

@@ -14,11 +14,27 @@ pub fn unfinished_marker(config: &Path) -> PathBuf {
     path.into()
 }
 
-/// Whether `command` was interrupted here. Refuses if the other one was. The marker's first word tells which.
+/// The marker's first line, a comment that begins with the command's name. Another release may have written it.
+pub(super) struct MarkerHeading<'a> {
+    pub command: &'a str,
+}
+
+impl<'a> MarkerHeading<'a> {
+    /// No program reads the remark.
+    pub(super) fn encode(&self, remark: &str) -> String {
+        format!("# {} {remark}", self.command)
+    }
+
+    fn decode(text: &'a str) -> Option<MarkerHeading<'a>> {
+        text.split_whitespace().nth(1).map(|command| MarkerHeading { command })
+    }
+}
+
+/// Whether `command` was interrupted here. Refuses if the other one was.
 pub fn check_unfinished(config: &Path, command: &str) -> anyhow::Result<bool> {
     let marker = unfinished_marker(config);
     let Ok(text) = std::fs::read_to_string(&marker) else { return Ok(false) };
-    match text.split_whitespace().nth(1) {
+    match MarkerHeading::decode(&text).map(|heading| heading.command) {
         Some(other) if other != command => bail!(hinted(
             format!("\"quorate {other}\" is unfinished on this machine"),
             format!("repeat it, or delete {} and the keys beside it to start anew", marker.display())
@@ -76,5 +92,17 @@ pub fn check_empty(config: &Config, is_resumed: bool) -> anyhow::Result<()> {
             bail!(hinted(format!("{} is left from another cluster", path.display()), "move or delete it"))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_markers_heading_is_frozen() {
+        let stored = "# join has begun.";
+        assert_eq!(MarkerHeading { command: "join" }.encode("has begun."), stored);
+        assert_eq!(MarkerHeading::decode(stored).map(|heading| heading.command), Some("join"));
     }
 }

@@ -12,6 +12,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use quorate_admin::readable;
+use quorate_model::EventKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SHOWN: usize = 50;
@@ -147,8 +148,9 @@ pub async fn one(visit: PageVisit, Path(name): Path<String>) -> (StatusCode, Con
     };
     let limits = Vec::from_iter(throttle.rows().filter(|row| server_of(row.text("tenant")) == name));
     let of_databases = Vec::from_iter(limits.iter().filter(|row| row.text("tenant") != name).take(SHOWN));
+    let throttling_events = [EventKind::Throttled.name(), EventKind::Unthrottled.name()];
     let is_throttling = |event: &AnswerRow<'_>| {
-        event.text("event").ends_with("throttled") && server_of(event.text("database")) == name
+        throttling_events.contains(&event.text("event")) && server_of(event.text("database")) == name
     };
     let events = Vec::from_iter(events.rows().rev().filter(is_throttling).take(EVENTS));
     let list = visit.list("databases", databases.iter(), |database| database.text("database").to_owned());

@@ -7,7 +7,6 @@ mod idle;
 
 use idle::{IdleBook, IdleSpell};
 use parking_lot::Mutex;
-use quorate_admin::tasks::SLEEP_IS_QUEUED;
 use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
@@ -146,7 +145,7 @@ impl Preparation {
         if let Ok(place) = timeout(TICK, turn.as_mut()).await {
             return place;
         }
-        self.publish(SleepReadiness::KeptAwake(SLEEP_IS_QUEUED.to_owned()));
+        self.publish(SleepReadiness::Queued);
         let place = turn.await;
         self.publish(SleepReadiness::NotDue);
         place

@@ -1,6 +1,7 @@
 //! The next step of the restore of a cluster or a server. Pure.
 
 use crate::jobs::JobDecision;
+use quorate_backup::restore_plan::RestoredFrom;
 use quorate_model::backups::RESTORED_FROM;
 use quorate_model::jobs::{JobItem, JobItemState, JobRecord, JobStep, JobUpdate};
 use quorate_model::{
@@ -95,7 +96,8 @@ pub fn existing(map: &PartitionMap, job: &JobRecord, item: &JobItem) -> Option<J
             return Some(failed(item, error.hint("Repeat the statement when the drop has ended.")));
         }
     }
-    if item.folders.iter().any(|folder| folder_in(origin) == Some(folder.as_str())) {
+    let restored_folder = RestoredFrom::decode(origin).map(|from| from.folder);
+    if item.folders.iter().any(|folder| restored_folder == Some(folder.as_str())) {
         return Some(match item.state {
             JobItemState::Begun => with(JobItemState::Done, item.detail.clone()),
             _ => with(JobItemState::Exists, Some(format!("restored from {origin}"))),
@@ -105,12 +107,6 @@ pub fn existing(map: &PartitionMap, job: &JobRecord, item: &JobItem) -> Option<J
     let mut update = with(JobItemState::Exists, Some(why.to_owned()));
     update.notices.insert(0, SqlError::warning(format!("{} exists, but {why}", name_of(item))));
     Some(update)
-}
-
-/// The folder in a [`RESTORED_FROM`] fact, whose form is `server.database (folder) as of time`.
-fn folder_in(origin: &str) -> Option<&str> {
-    let (source, _) = origin.rsplit_once(") as of ")?;
-    source.rsplit_once(" (").map(|(_, folder)| folder)
 }
 
 fn verdict(job: &JobRecord) -> JobUpdate {

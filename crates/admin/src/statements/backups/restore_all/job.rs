@@ -7,7 +7,6 @@ use crate::jobs::{JobContext, JobDecision, JobFailure, JobProgram};
 use crate::statement::StatementContext;
 use crate::statements::alter::OwnerName;
 use crate::statements::backups::{restore, restored_settings, source};
-use quorate_archive::error::STORE_HINT;
 use quorate_archive::keys::Keyring;
 use quorate_archive::names::moment;
 use quorate_archive::planner::RestoreTarget;
@@ -71,10 +70,10 @@ fn classify(run: &JobContext<'_>, mut error: SqlError) -> JobFailure {
     if run.attempt.is_none() {
         return error.into();
     }
-    if error.hint.as_deref() == Some(STORE_HINT) {
-        error = error.hint(
-            "Check the address, the store and the credentials on the map's leader, which runs the restore.",
-        );
+    if error.code == SqlError::IO
+        && let Some(hint) = error.hint.take()
+    {
+        error = error.hint(format!("{hint} The node that runs the restore is the map's leader."));
     }
     let may_pass = [SqlError::NO_RESOURCES, SqlError::IO].contains(&&*error.code);
     if may_pass && run.job.failures < QUICK_RETRIES { JobFailure::Transient(error) } else { error.into() }
