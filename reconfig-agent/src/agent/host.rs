@@ -213,6 +213,10 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     fn followers(&self, _database: DatabaseId) -> BTreeSet<ReplicaId> {
         BTreeSet::new()
     }
+    /// Changes when the followers of any database may have changed.
+    fn follower_changes(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
     /// Waits until a replica has acknowledged `lsn`; false when `limit` is over.
     async fn flushed(&self, _database: DatabaseId, _replica: ReplicaId, _lsn: Lsn, _limit: Duration) -> bool {
         false

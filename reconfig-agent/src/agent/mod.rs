@@ -163,6 +163,12 @@ impl Agent {
         }
     }
 
+    /// Changes when a replica reports another state or other parameters to this node's coordinator. `None` before
+    /// [`Agent::serve`].
+    pub fn report_changes(&self) -> Option<watch::Receiver<()>> {
+        self.0.coordinator.get().map(Coordinator::report_changes)
+    }
+
     /// Restores wait for this call.
     pub fn restore_by(&self, restorer: Arc<dyn Restorer>) {
         self.0.restorer.get_or_init(|| restorer);

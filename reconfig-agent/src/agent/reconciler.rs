@@ -16,10 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A reconciler also runs after every order and every change of its database or its postmaster.
+/// For a replica with unfinished work, and for a primary, whose passes check its lease. A reconciler also runs after
+/// every order and every change of its database, its postmaster or its stream.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// For a standby that streams. The end of its stream wakes it too.
+/// For a standby that streams and has unfinished work.
 const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
+/// For a standby that streams and has nothing left to do. No reaction depends on this interval.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(60);
 /// The pauses after failed attempts to build or start.
 const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// The pause before a directory that could not be claimed or opened is tried again.
@@ -99,6 +102,7 @@ impl Agent {
                     Task::new("agent.reconcile")
                         .subject(id)
                         .woken_by("map")
+                        .woken_by("leadership")
                         .woken_by("order")
                         .woken_by("postmaster")
                         .woken_by("tunnel")
@@ -156,22 +160,35 @@ impl Agent {
         let mut backoff = RECONCILE_BACKOFF.seeded(replica.id);
         let mut process = replica.instance.process();
         let mut tunnel = replica.downstream.watch();
+        let mut maps = self.0.watch.clone();
+        let mut leader = self.0.leader.clone();
         let mut hung_since: Option<Instant> = None;
         loop {
             let run = begin_run();
             let before = replica.state().run.clone();
+            let record = self.map().databases.get(&replica.database).cloned();
+            // While this node knows no leader, its map may turn out to be outdated and mark the replica as restored.
+            let has_leader = leader.borrow_and_update().node.is_some();
             let outcome = self.reconcile(&replica, &mut hung_since).await;
             if replica.state().run != before {
                 self.0.changed.notify_one();
             }
             // A failed start changes the process and the tunnel too; that must not cut the backoff short.
             let failed = outcome.is_err();
+            let is_streaming = tunnel.borrow().is_some();
+            let is_settled = has_leader && is_streaming && matches!(outcome, Ok(ReconcileResult::Attached));
             let wait = match outcome {
                 Ok(ReconcileResult::Gone) => break,
-                Ok(ReconcileResult::Continue) => {
+                Ok(ReconcileResult::Continue | ReconcileResult::Attached) => {
                     drop(run);
                     backoff.reset();
-                    if tunnel.borrow().is_some() { STREAMING_INTERVAL } else { RECONCILE_INTERVAL }
+                    if is_settled {
+                        SETTLED_INTERVAL
+                    } else if is_streaming {
+                        STREAMING_INTERVAL
+                    } else {
+                        RECONCILE_INTERVAL
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(database = %replica.database, replica = %replica.id, %error, "trying again");
@@ -186,8 +203,13 @@ impl Agent {
                     backoff.next_delay()
                 }
             };
+            let has_changed =
+                |map: &Arc<PartitionMap>| map.databases.get(&replica.database) != record.as_ref();
             tokio::select! {
                 () = replica.wake.notified() => {}
+                // The supervisor passes on no change of the map while it deletes a replica.
+                true = async { maps.wait_for(has_changed).await.is_ok() }, if is_settled => {}
+                Ok(()) = leader.changed(), if is_settled => {}
                 _ = process.changed(), if !failed => {}
                 _ = tunnel.changed(), if !failed => self.0.changed.notify_one(),
                 () = tokio::time::sleep(wait) => {}
@@ -408,6 +430,7 @@ impl Agent {
             self.0.upstreams.set_voters(replica.database, voters, &last, k, settled);
             self.recompute_lease(replica);
         }
+        let mut follows_with_slots = false;
         match duty {
             ReplicaTask::Nothing => {}
             ReplicaTask::Admit(allowed) => self.admit_replicas(replica, database, allowed).await?,
@@ -416,7 +439,7 @@ impl Agent {
             }
             ReplicaTask::Follow(route) => {
                 self.attach_checked(replica, route, &database.lineage).await?;
-                replica.arrange_slots(database.copies()).await?;
+                follows_with_slots = replica.arrange_slots(database.copies()).await?;
                 if replica.downstream.status().streaming.is_none() && replica.instance.is_log_gone().await {
                     let mut state = replica.state();
                     // It may have been elected during the check.
@@ -432,7 +455,8 @@ impl Agent {
         if !database.is_barred(replica.id) && replica.instance.was_rewound() {
             replica.instance.forget_rewind().await?;
         }
-        Ok(ReconcileResult::Continue)
+        let is_done = follows_with_slots && !replica.instance.may_be_restored();
+        Ok(if is_done { ReconcileResult::Attached } else { ReconcileResult::Continue })
     }
 
     /// While enough voters keep up, one that lags gets its WAL after them, like a learner. It is then never the most
@@ -522,5 +546,7 @@ impl Agent {
 
 pub(super) enum ReconcileResult {
     Continue,
+    /// The replica is a standby that needs no further pass while its stream lasts.
+    Attached,
     Gone,
 }

@@ -195,24 +195,25 @@ impl LocalReplica {
     }
 
     /// Keeps slots for exactly these replicas and itself. Standbys have them too, so that a promotion need not
-    /// create them.
+    /// create them. Returns false if a slot is left to drop.
     pub async fn arrange_slots(
         &self,
         replicas: impl IntoIterator<Item = ReplicaId>,
-    ) -> Result<(), InstanceError> {
+    ) -> Result<bool, InstanceError> {
         let names: BTreeSet<String> =
             replicas.into_iter().chain([self.id]).map(|r| r.standby_name()).collect();
         let Some(pid) = self.instance.process().borrow().pid() else { return Err(InstanceError::NotRunning) };
         let wanted = Some((pid, names));
         if self.state().slots == wanted {
-            return Ok(());
+            return Ok(true);
         }
-        let Some((_, names)) = &wanted else { return Ok(()) };
+        let Some((_, names)) = &wanted else { return Ok(true) };
         // A slot that is still in use is dropped in a later pass.
-        if self.instance.ensure_slots(names).await? {
+        let is_done = self.instance.ensure_slots(names).await?;
+        if is_done {
             self.state().slots = wanted;
         }
-        Ok(())
+        Ok(is_done)
     }
 
     /// Durably promises `epoch`, unless a newer one is promised. Older epochs are refused from the start of

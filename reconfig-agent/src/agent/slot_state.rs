@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId, SlotsReport};
 use std::collections::BTreeMap;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 #[derive(Default)]
@@ -11,6 +11,8 @@ pub struct LogicalSlots {
     pub state: Mutex<SlotsState>,
     /// Somebody waits for a round.
     pub wanted: Notify,
+    /// Announces that the anchor's state or a standby's hold was set.
+    pub target_set: watch::Sender<()>,
     /// Held while the anchor is created or advanced.
     pub moving: tokio::sync::Mutex<()>,
 }

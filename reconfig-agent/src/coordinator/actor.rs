@@ -124,6 +124,10 @@ impl Actor {
         }
     }
 
+    pub fn report_changes(&self) -> watch::Receiver<()> {
+        self.reports.changes.subscribe()
+    }
+
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64 + 1
     }

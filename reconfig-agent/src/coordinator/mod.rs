@@ -36,6 +36,7 @@ const QUEUE: usize = 4096;
 pub struct Coordinator {
     inbox: mpsc::Sender<CoordinatorEvent>,
     down: Arc<Mutex<BTreeSet<NodeId>>>,
+    report_changes: watch::Receiver<()>,
 }
 
 impl Coordinator {
@@ -49,8 +50,8 @@ impl Coordinator {
     ) -> Coordinator {
         let (inbox, events) = mpsc::channel(QUEUE);
         let down = Arc::default();
-        let coordinator = Coordinator { inbox: inbox.clone(), down: Arc::clone(&down) };
-        let actor = actor::Actor::new(me, timers, map, leader, peers, inbox, down);
+        let actor = actor::Actor::new(me, timers, map, leader, peers, inbox.clone(), Arc::clone(&down));
+        let coordinator = Coordinator { inbox, down, report_changes: actor.report_changes() };
         Task::new("coordinator.decide")
             .woken_by("report")
             .woken_by("map")
@@ -60,6 +61,10 @@ impl Coordinator {
             .critical(actor.run(events))
             .spawn();
         coordinator
+    }
+
+    pub(crate) fn report_changes(&self) -> watch::Receiver<()> {
+        self.report_changes.clone()
     }
 
     fn send(&self, event: CoordinatorEvent) {

@@ -6,6 +6,7 @@ use quorate_model::{
     Database, DatabaseId, GateReport, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState,
 };
 use std::collections::BTreeMap;
+use tokio::sync::watch;
 
 /// Placement avoids a node for this long after a replica failed there.
 const DROPPED_KEPT_MS: u64 = 3_600_000;
@@ -17,6 +18,8 @@ pub struct ReportBook {
     /// The replicas that the map places on a node, for the nodes that have reported.
     placed: BTreeMap<NodeId, Vec<(ReplicaId, DatabaseId)>>,
     forgot_ms: u64,
+    /// Announces first reports, news, and changes of a replica's parameters.
+    pub changes: watch::Sender<()>,
 }
 
 impl ReportBook {
@@ -78,12 +81,16 @@ impl ReportBook {
             let unhealthy_since_ms = (!is_well).then_some(at_ms);
             let first = LastReport { report, at_ms, unhealthy_since_ms, last_open_term: open_term };
             self.latest.insert(first.report.replica, first);
+            self.changes.send_replace(());
             return !serves;
         };
         let differs = is_news(&known.report, &report);
         // Placement needs the last report from before the drop, not reports about the deletion.
         if (differs || !is_well) && (is_dropped(map, &report) || is_of_sleeper(&report)) {
             return false;
+        }
+        if differs || known.report.details.parameters != report.details.parameters {
+            self.changes.send_replace(());
         }
         let unhealthy_since_ms = (!is_well).then(|| known.unhealthy_since_ms.unwrap_or(at_ms));
         *known = LastReport {
@@ -139,6 +146,19 @@ mod tests {
         book.follow(map.databases.values().next(), None);
         assert_eq!(book.absent(&map, NodeId(1), &[]), []);
         Ok(())
+    }
+
+    #[test]
+    fn new_parameters_are_announced_and_a_repeated_report_is_not() {
+        let mut book = ReportBook::default();
+        let mut changes = book.changes.subscribe();
+        let mut report = ReplicaReport::absent(DatabaseId(1), ReplicaId(2), NodeId(3));
+        report.run = RunState::Running;
+        for (digest, is_announced) in [(1, true), (1, false), (2, true)] {
+            report.details.parameters.digest = digest;
+            book.record(&PartitionMap::default(), report.clone(), 1);
+            assert_eq!(changes.borrow_and_update().has_changed(), is_announced);
+        }
     }
 
     #[test]

@@ -16,7 +16,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
+/// The least pause between rounds, and their interval while a database lacks its settings.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while all databases have their settings. No reaction depends on it.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(60);
 /// Each round asks about every replica, so a large cluster has fewer rounds.
 const DATABASES_AN_INTERVAL: usize = 5_000;
 const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
@@ -26,18 +29,38 @@ const FREE_STEPS: u32 = 12;
 const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 const DATABASES_AT_ONCE: usize = 4;
 
-/// Runs until it is dropped.
+/// [`run_on_changes`] without the changes of reports.
 pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers: Arc<dyn PeerNetwork>) {
-    Task::new("coordinator.roll_out_settings")
+    run_on_changes(map, leader, peers, None).await;
+}
+
+/// Runs until it is dropped. Without `report_changes`, the leader has to keep asking the nodes.
+pub async fn run_on_changes(
+    map: Arc<dyn MapAccess>,
+    leader: watch::Receiver<Leader>,
+    peers: Arc<dyn PeerNetwork>,
+    report_changes: Option<watch::Receiver<()>>,
+) {
+    let task = Task::new("coordinator.roll_out_settings")
         .on_change("leadership", leader.clone())
+        .on_change("map", map.watch())
         .woken_by("timer")
         .first_run_after(INTERVAL)
         .backoff(Backoff::new(INTERVAL, 4 * INTERVAL))
-        .stuck_after(10 * ORDER_DEADLINE)
-        .repeat(RolloutRounds { map, leader, peers, taken: BTreeMap::new(), last_goal: None }, |rounds| {
-            Box::pin(rounds.run())
-        })
-        .await;
+        .stuck_after(10 * ORDER_DEADLINE);
+    let task = match report_changes {
+        Some(changes) => task.on_change("report", changes),
+        None => task.every(INTERVAL),
+    };
+    let rounds = RolloutRounds {
+        map,
+        leader,
+        peers,
+        taken: BTreeMap::new(),
+        last_goal: None,
+        paused_until: Instant::now(),
+    };
+    task.repeat(rounds, |rounds| Box::pin(rounds.run())).await;
 }
 
 struct RolloutRounds {
@@ -47,31 +70,38 @@ struct RolloutRounds {
     /// For each database, the steps taken for `last_goal` and when the next one is due.
     taken: BTreeMap<DatabaseId, (u32, Instant)>,
     last_goal: Option<CapacityGoal>,
+    paused_until: Instant,
 }
 
 impl RolloutRounds {
     async fn run(&mut self) -> TaskResult {
-        let RolloutRounds { map, leader, peers, taken, last_goal } = self;
+        let RolloutRounds { map, leader, peers, taken, last_goal, paused_until } = self;
         if !leader.borrow().is_me {
             return Ok(NextRun::OnTrigger);
         }
+        let pause_left = paused_until.saturating_duration_since(Instant::now());
+        if !pause_left.is_zero() {
+            return Ok(NextRun::Within(pause_left));
+        }
         let now = map.watch().borrow().clone();
-        // Instances do not announce the values that they run with, so the leader keeps asking.
-        let next_round = NextRun::Within(INTERVAL * (1 + now.databases.len() / DATABASES_AN_INTERVAL) as u32);
+        let pause = INTERVAL * (1 + now.databases.len() / DATABASES_AN_INTERVAL) as u32;
         if let Some(command) = now.adopt_file_values() {
             if let Err(error) = map.propose(command).await {
                 tracing::debug!(%error, "the cluster's settings are not recorded yet");
             }
-            return Ok(next_round);
+            *paused_until = Instant::now() + pause;
+            return Ok(NextRun::Within(pause));
         }
         // Its revision changes with every statement that sets a parameter.
-        let Some(goal) = now.capacity_goal() else { return Ok(next_round) };
+        let Some(goal) = now.capacity_goal() else { return Ok(NextRun::OnTrigger) };
         let same_goal = last_goal.replace(goal) == Some(goal);
         taken.retain(|id, _| same_goal && now.databases.contains_key(id));
         let reports = ask_capacities(peers.as_ref(), &now, REPORTS_DEADLINE).await;
         let mut steps = Vec::new();
+        let mut is_settled = true;
         for database in now.databases.values() {
             let Some((goal, step)) = step_of(&now, database, &reports) else { continue };
+            is_settled &= step == RolloutStep::Done;
             match step {
                 RolloutStep::Done => _ = taken.remove(&database.id),
                 RolloutStep::Wait(_) | RolloutStep::Failed(..) => {}
@@ -88,7 +118,9 @@ impl RolloutRounds {
             }
         }
         futures::future::join_all(steps).await.into_iter().collect::<Result<(), String>>()?;
-        Ok(next_round)
+        *paused_until = Instant::now() + pause;
+        // A step may wait for a lag or a number of sessions, whose changes are not announced.
+        Ok(NextRun::Within(if is_settled { SETTLED_INTERVAL } else { pause }))
     }
 }
 

@@ -17,7 +17,12 @@ pub(super) fn start(
     peers: Arc<Peers>,
     stop: &CancellationToken,
 ) {
-    let rollout = rollout::run(Arc::new(MapBridge(map.clone())), bridges::leader(map), peers);
+    let rollout = rollout::run_on_changes(
+        Arc::new(MapBridge(map.clone())),
+        bridges::leader(map),
+        peers,
+        agent.report_changes(),
+    );
     // These two register their own tasks.
     spawn_once("node.rollout", stop.clone().run_until_cancelled_owned(rollout));
     spawn_once("node.watch_replay", stop.clone().run_until_cancelled_owned(agent.clone().watch_replay()));

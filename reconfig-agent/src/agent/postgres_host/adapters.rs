@@ -235,6 +235,10 @@ impl PrimaryTunnels for Upstreams {
         Upstreams::followers(self, database)
     }
 
+    fn follower_changes(&self) -> watch::Receiver<()> {
+        Upstreams::follower_changes(self)
+    }
+
     async fn flushed(&self, database: DatabaseId, replica: ReplicaId, lsn: Lsn, limit: Duration) -> bool {
         Upstreams::flushed(self, database, replica, lsn, limit).await
     }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Tunnels do not announce their followers, so a node with primaries looks at them this often.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The least pause between two runs of a primary's task.
+const TASK_PAUSE: Duration = Duration::from_secs(1);
 const SUPERVISOR_PAUSE: Duration = Duration::from_millis(100);
 /// Lengths are also compared when the primary or its followers change.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
@@ -83,7 +83,8 @@ impl Agent {
     pub(in crate::agent) fn scrub_supervisor(&self) -> TaskFuture {
         Task::new("scrub.primaries")
             .on_change("map", self.0.watch.clone())
-            .woken_by("every 1s while the node has primaries")
+            .on_change("replicas", self.replica_changes())
+            .on_change("followers", self.0.upstreams.follower_changes())
             .min_pause(SUPERVISOR_PAUSE)
             .until(&self.0.stop)
             .repeat((self.clone(), BTreeMap::new()), |(agent, watched)| {
@@ -122,7 +123,7 @@ fn follow_primaries(agent: &Agent, watched: &mut BTreeMap<ReplicaId, WatchedPrim
             known.followers.send_replace(now);
         }
     }
-    if watched.is_empty() { NextRun::OnTrigger } else { NextRun::Within(LOOK_INTERVAL) }
+    NextRun::OnTrigger
 }
 
 impl Primary {
@@ -132,8 +133,8 @@ impl Primary {
         let task = |name: &&'static str| {
             Task::new(name)
                 .subject(database.id)
-                .first_run_after(LOOK_INTERVAL / 2)
-                .min_pause(LOOK_INTERVAL)
+                .first_run_after(TASK_PAUSE / 2)
+                .min_pause(TASK_PAUSE)
                 .backoff(BACKOFF)
                 .stuck_after(STUCK_AFTER)
         };
@@ -141,7 +142,7 @@ impl Primary {
             task(name)
                 .on_change("followers", followers.subscribe())
                 .every(COMPARE_INTERVAL)
-                .backoff(Backoff::new(LOOK_INTERVAL, COMPARE_AGAIN))
+                .backoff(Backoff::new(TASK_PAUSE, COMPARE_AGAIN))
                 .repeat(self.clone(), |primary| Box::pin(primary.compare_lengths()))
         });
         tasks.ensure("scrub.read_pages", |name| {

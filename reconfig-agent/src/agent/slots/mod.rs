@@ -231,16 +231,26 @@ impl AnchorMover {
         };
         Task::new("agent.move_anchor")
             .subject(replica.id)
-            .every(ROUND / 4)
+            .on_change("target", replica.logical.target_set.subscribe())
+            .woken_by("timer")
+            .min_pause(ROUND / 4)
             .backoff(Backoff::new(ROUND / 4, ROUND))
             .stuck_after(ANCHOR_STUCK_AFTER)
             .repeat(mover, |mover| Box::pin(mover.run()))
     }
 
-    fn result(&self) -> TaskResult {
+    /// Time alone lets the anchor advance when its pause ends, or the wait for a silent standby.
+    fn next_run(&self, began: Instant) -> NextRun {
+        let state = self.replica.logical.state.lock();
+        let waits = state.standbys.values().map(|standby| standby.heard + STANDBY_PATIENCE);
+        let next = waits.chain([self.due]).filter(|at| *at > began).min();
+        next.map_or(NextRun::OnTrigger, |at| NextRun::Within(at.saturating_duration_since(Instant::now())))
+    }
+
+    fn result(&self, began: Instant) -> TaskResult {
         match &self.error {
             Some(error) if self.instance.accepts_sql() => Err(error.into()),
-            _ => Ok(NextRun::OnTrigger),
+            _ => Ok(self.next_run(began)),
         }
     }
 
@@ -268,8 +278,8 @@ impl AnchorMover {
                 self.due = began + (ADVANCE_DIVISOR * began.elapsed()).clamp(ADVANCE_EVERY, LONGEST_PAUSE);
                 advanced
             }
-            AnchorState::Held(target) if settled < target => return self.result(),
-            _ => return Ok(NextRun::OnTrigger),
+            AnchorState::Held(target) if settled < target => return self.result(began),
+            _ => return Ok(self.next_run(began)),
         };
         self.error = moved.as_ref().err().map(ToString::to_string);
         let mut state = replica.logical.state.lock();
@@ -284,7 +294,7 @@ impl AnchorMover {
             state.anchor = AnchorState::Absent;
         }
         drop(state);
-        self.result()
+        self.result(began)
     }
 }
 

@@ -90,6 +90,7 @@ impl SlotRecorder {
             let holding = heard().filter(|(_, standby)| standby.is_held).map(|(id, _)| *id);
             (BTreeSet::from_iter(holding), room.fold(survey.keep_bytes, u64::min))
         };
+        replica.logical.target_set.send_replace(());
         // The anchors are behind the slowest slot, and must outlast it.
         let limit_bytes = retention.min(room / 4 * 3);
         let rules = RecordRules { data_loss, limit_bytes, busy_until: self.busy_until, buried: &self.buried };
@@ -119,6 +120,7 @@ impl SlotRecorder {
                 if has_anchor { AnchorState::Held(floor(&rows, &survey, earlier)) } else { AnchorState::Due };
             state.report = Some(report.clone());
         }
+        replica.logical.target_set.send_replace(());
         let file = serde_json::json!({
             "started": survey.started,
             "on_quorum": on_quorum.to_string(),

@@ -52,6 +52,7 @@ impl Agent {
                     heard: Instant::now(),
                 };
                 state.standbys.insert(standby, known);
+                replica.logical.target_set.send_replace(());
                 reply.with(floor)
             }
             IncomingAnchor::List { replayed, reply } => {

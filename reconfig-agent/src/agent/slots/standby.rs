@@ -83,6 +83,7 @@ impl AnchorFollower {
                 floor => floor.map_or(AnchorState::Absent, AnchorState::Held),
             };
         }
+        replica.logical.target_set.send_replace(());
         self.followed = has_anchor.then(|| (pid, term, Instant::now()));
         if has_anchor || floor.is_none() || failures >= MAX_FAILURES && failed_at.elapsed() < AFTER_FAILURES {
             return Ok(());

@@ -294,7 +294,7 @@ pub struct Tunnel {
     deeds: CallLog,
     attached: AtomicUsize,
     route: Mutex<Option<Route>>,
-    streaming: watch::Sender<Option<Epoch>>,
+    pub streaming: watch::Sender<Option<Epoch>>,
 }
 
 impl Tunnel {
@@ -592,7 +592,8 @@ impl World {
             replicas_changed: watch::Sender::default(),
             replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
-            leader: watch::Sender::new(Leader::default()).subscribe(),
+            leader: watch::Sender::new(Leader { node: Some(node_of(OTHER)), ..Leader::default() })
+                .subscribe(),
             stop: Default::default(),
             reconcilers: Default::default(),
         }));

@@ -385,6 +385,25 @@ async fn the_tunnels_forget_a_dropped_database_after_its_wal_is_counted() {
     assert_eq!(world.agent.take_written_wal(), [(DATABASE, 7)].into());
 }
 
+#[tokio::test]
+async fn a_streaming_standby_is_reconciled_only_after_a_change() {
+    let world = World::new();
+    world.is_standby();
+    world.tunnel.streaming.send_replace(Some(epoch(2)));
+    let reconciler = tokio::spawn(world.agent.clone().run_reconciler(world.replica.clone()));
+    // Longer than the interval of a standby with unfinished work.
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    fixture::let_tasks_run().await;
+    assert_eq!(world.tunnel.attached(), 1);
+    world.update_record(|record| record.version += 1);
+    fixture::let_tasks_run().await;
+    assert_eq!(world.tunnel.attached(), 2);
+    world.tunnel.streaming.send_replace(None);
+    fixture::let_tasks_run().await;
+    assert!(world.tunnel.attached() > 2);
+    reconciler.abort();
+}
+
 /// Stopping an instance exposes commits that still wait for their quorum.
 #[tokio::test]
 async fn a_daemon_that_ends_lets_nothing_out_and_ships_the_log() {

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Per replica: one walreceiver, two for a base backup, and room for dead streams not yet detected.
@@ -39,6 +40,7 @@ pub struct Upstreams {
     /// Numbers the streams of all databases, because a stream's guard can outlive its database's entry.
     serial: AtomicU64,
     residence: Option<Residence>,
+    followers_changed: watch::Sender<()>,
 }
 
 /// The state of one database. Its lock is taken to open, close or cut streams, never to forward bytes.
@@ -91,7 +93,12 @@ struct Admission {
 impl Upstreams {
     /// Admits nothing yet. Trusts each node to host the replica that it names.
     pub fn new() -> Arc<Upstreams> {
-        Arc::new(Upstreams { served: Mutex::default(), serial: AtomicU64::new(0), residence: None })
+        Arc::new(Upstreams {
+            served: Mutex::default(),
+            serial: AtomicU64::new(0),
+            residence: None,
+            followers_changed: watch::Sender::default(),
+        })
     }
 
     /// Like [`Upstreams::new`], but accepts a replica only from the node that `residence` returns.
@@ -102,6 +109,7 @@ impl Upstreams {
             served: Mutex::default(),
             serial: AtomicU64::new(0),
             residence: Some(Box::new(residence)),
+            followers_changed: watch::Sender::default(),
         })
     }
 
@@ -223,6 +231,11 @@ impl Upstreams {
         served.get(&database).into_iter().flat_map(|s| s.streams.values()).map(|s| s.replica).collect()
     }
 
+    /// Changes when a stream of any database begins or ends.
+    pub fn follower_changes(&self) -> watch::Receiver<()> {
+        self.followers_changed.subscribe()
+    }
+
     /// What each replica acknowledged to the primary in the current term.
     pub fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Flush> {
         let served = self.served.lock();
@@ -282,6 +295,7 @@ impl Upstreams {
         };
         let number = self.serial.fetch_add(1, Ordering::Relaxed);
         served.streams.insert(number, stream);
+        self.followers_changed.send_replace(());
         Ok(UpstreamGuard {
             upstreams: self,
             database: hello.database,
@@ -397,6 +411,7 @@ impl Drop for UpstreamGuard<'_> {
         if let Some(served) = self.upstreams.served.lock().get_mut(&self.database) {
             served.streams.remove(&self.number);
         }
+        self.upstreams.followers_changed.send_replace(());
         self.stream.mark_finished();
     }
 }
