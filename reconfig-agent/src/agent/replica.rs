@@ -261,6 +261,10 @@ impl LocalReplica {
             timeline = %position.timeline, epoch = %position.epoch,
             "the WAL has diverged from the history"
         );
+        // The time of a slow start must not count against the wait for its rewind.
+        if state.run != RunState::Divergent {
+            state.progress_at = Some(tokio::time::Instant::now());
+        }
         state.divergent_at = Some(*position);
         state.run = if self.instance.was_rewound() {
             RunState::Failed(format!("divergent at {} although it was rewound", position.lsn))

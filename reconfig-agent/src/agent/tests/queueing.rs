@@ -1,6 +1,6 @@
 //! Replicas in the node's work queue.
 
-use super::fixture::{ME, THIRD, World, let_tasks_run};
+use super::fixture::{ME, THIRD, World, epoch, let_tasks_run};
 use crate::decide::OrderAction;
 use crate::instance::PostmasterState;
 use quorate_model::{Configuration, OperationId, OperationState, Phase, ReplicaState, RunState};
@@ -31,6 +31,18 @@ async fn a_rebuild_waits_only_until_commits_depend_on_it() {
     reconciler.await.unwrap().unwrap();
     let report = world.agent.reports().remove(0);
     assert_eq!((report.run, report.details.since_progress_ms), (RunState::Running, None));
+}
+
+#[tokio::test]
+async fn the_wait_for_a_rewind_counts_from_the_first_finding_of_divergence() {
+    let world = World::learner();
+    world.is_standby();
+    for is_first in [true, false] {
+        world.replica.state().progress_at = None;
+        world.replica.set_divergent(epoch(2), &Default::default()).unwrap();
+        let report = world.agent.reports().remove(0);
+        assert_eq!(report.details.since_progress_ms.is_some(), is_first);
+    }
 }
 
 #[tokio::test]
