@@ -161,12 +161,18 @@ fn take_step(
     })
 }
 
-fn set_ca_key(tls_dir: &Path, certificate: &str, key: Option<&str>) -> anyhow::Result<()> {
-    // Once nodes store the prepared CA's key, it may leak, and no later rotation may take that CA for a new one.
+/// Deletes the prepared CA if it has this certificate.
+pub(crate) fn remove_next_ca(tls_dir: &Path, certificate: &str) -> anyhow::Result<()> {
     let prepared = tls_dir.join(NEXT_CA_FILE);
     if prepared.exists() && std::fs::read_to_string(&prepared)?.starts_with(certificate) {
         files::remove(&prepared)?;
     }
+    Ok(())
+}
+
+fn set_ca_key(tls_dir: &Path, certificate: &str, key: Option<&str>) -> anyhow::Result<()> {
+    // Once nodes store the prepared CA's key, it may leak, and no later rotation may take that CA for a new one.
+    remove_next_ca(tls_dir, certificate)?;
     let Some(key) = key else { return Ok(files::remove(&tls_dir.join(CA_KEY_FILE))?) };
     Authority::with_key(tls_dir, key)?;
     replace(&tls_dir.join(CA_KEY_FILE), key)

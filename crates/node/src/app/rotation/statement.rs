@@ -3,7 +3,7 @@
 use super::job::{NodeStatuses, SecretRotation, file_of, stopped};
 use crate::admin::context::{AdminContext, Rotation};
 use crate::admin::jobs::{self, JobRequest, JobSecret};
-use crate::rotation::steps::SecretStep;
+use crate::rotation::steps::{SecretStep, remove_next_ca};
 use quorate_model::SqlError;
 use quorate_model::jobs::JobKind;
 use quorate_transport::authority::{self, Authority, NEXT_CA_FILE};
@@ -28,6 +28,7 @@ pub async fn run(
     }
     jobs::await_turn(context, &kind, notices).await?;
     let statuses = check_nodes(context, &program, &kind).await?;
+    let was_prepared = statuses.values().any(|status| status.has_next_ca);
     let secret = match &rotation {
         Rotation::ClusterKey => {
             // The job needs the former keys for the archives, even after the nodes have forgotten them.
@@ -41,9 +42,28 @@ pub async fn run(
         }
         Rotation::AdminPassword(password) => Some(password.clone().into_bytes()),
     };
-    let job = jobs::run(context, &program, JobRequest { kind, key, secret: secret.map(JobSecret) }, notices)
-        .await?;
-    Ok(job.spec.kind.certificate().map(str::to_owned))
+    let new_ca = kind.certificate().filter(|_| !was_prepared).map(str::to_owned);
+    let request = JobRequest { kind, key, secret: secret.map(JobSecret) };
+    let result = jobs::run(context, &program, request, notices).await;
+    let has_lost = result.as_ref().is_err_and(|error| error.code == SqlError::IN_USE);
+    if let Some(certificate) = new_ca.filter(|_| has_lost) {
+        discard_ca(context, certificate).await?;
+    }
+    Ok(result?.spec.kind.certificate().map(str::to_owned))
+}
+
+/// Deletes the CA of a statement that has lost to another, since later rotations would take it for a prepared one.
+async fn discard_ca(context: &dyn AdminContext, certificate: String) -> Result<(), SqlError> {
+    context.read_barrier().await?;
+    // A winner on the same node may have read the same file.
+    let is_used =
+        context.map().all_jobs().any(|job| job.spec.kind.certificate() == Some(certificate.as_str()));
+    if is_used {
+        return Ok(());
+    }
+    let directory = context.config().tls_dir.clone();
+    let remove = move || remove_next_ca(&directory, &certificate);
+    quorate_tasks::spawn_blocking(remove).await.map_err(stopped)?.map_err(stopped)
 }
 
 fn kind_of(rotation: &Rotation, certificate: String) -> JobKind {
