@@ -4,9 +4,8 @@
 
 use crate::checks::ROTATION_PREFIX;
 use crate::problems::{Problem, ProblemKind, ProblemSubject};
-use quorate_model::backups::RESTORED_FROM;
-use quorate_model::jobs::{JobItem, JobItemState, JobKind, JobRecord, JobStep};
-use quorate_model::{Feature, OperationState, PartitionMap};
+use quorate_model::jobs::{JobKind, JobRecord};
+use quorate_model::{Feature, PartitionMap};
 
 pub fn problems(map: &PartitionMap) -> impl Iterator<Item = Problem> {
     let restores = map.all_jobs().filter_map(|job| unfinished_restore(map, job));
@@ -47,8 +46,7 @@ fn stopped_rotation(map: &PartitionMap, kind: &JobKind) -> Option<String> {
     if !map.supports(Feature::Jobs) || map.running_jobs().any(|job| job.spec.kind.repeats(kind)) {
         return None;
     }
-    let begun = map.all_jobs().filter(|job| job.spec.kind.repeats(kind) && job.step != JobStep::Recorded);
-    let stopped = begun.max_by_key(|job| job.id).filter(|job| job.state != OperationState::Done);
+    let stopped = map.stopped_rotation(kind);
     let is_marked = |secret: &str| map.cluster_settings.contains_key(&format!("{ROTATION_PREFIX}{secret}"));
     let is_unfinished = match kind {
         JobKind::RotateClusterKey => is_marked("key"),
@@ -63,36 +61,10 @@ fn stopped_rotation(map: &PartitionMap, kind: &JobKind) -> Option<String> {
 }
 
 fn unfinished_restore(map: &PartitionMap, job: &JobRecord) -> Option<Problem> {
-    if !job.is_failed_restore() || map.all_jobs().any(|later| supersedes(map, later, job)) {
-        return None;
-    }
-    let databases = match missing_items(map, job).split_first()? {
+    let databases = match map.unrestored_items(job).split_first()? {
         (first, []) => (*first).to_owned(),
         (first, others) => format!("{first} and {} more", others.len()),
     };
     let problem = ProblemKind::RestoreUnfinished { kind: job.spec.kind.name().to_owned(), databases };
     Some(Problem::new(ProblemSubject::Operation(job.id.to_string()), problem))
-}
-
-/// Whether `later` has taken up all work of the restore `job`.
-fn supersedes(map: &PartitionMap, later: &JobRecord, job: &JobRecord) -> bool {
-    let kind = &later.spec.kind;
-    let covers = kind.conflicts_with(&job.spec.kind)
-        && (kind.server().is_none() || kind.server() == job.spec.kind.server());
-    let is_repetition = later.id > job.id && covers && later.step != JobStep::Recorded;
-    // A repetition that has failed counts only if it is reported in turn.
-    is_repetition && !(later.is_failed_restore() && missing_items(map, later).is_empty())
-}
-
-fn missing_items<'j>(map: &PartitionMap, job: &'j JobRecord) -> Vec<&'j str> {
-    let is_missing = |item: &JobItem| match item.state {
-        JobItemState::Done | JobItemState::Exists | JobItemState::Skipped | JobItemState::Excluded => false,
-        JobItemState::Unreadable => true,
-        JobItemState::Pending | JobItemState::Begun | JobItemState::Running { .. } | JobItemState::Failed => {
-            // An empty database may have taken the name.
-            let database = map.database_named(&item.server, &item.database);
-            database.is_none_or(|database| map.database_fact(database.id, RESTORED_FROM).is_none())
-        }
-    };
-    job.items.iter().filter(|(_, item)| is_missing(item)).map(|(name, _)| name.as_str()).collect()
 }

@@ -83,9 +83,12 @@ impl PartitionMap {
     }
 
     /// The job that has just ended stays whatever the clocks say, because its client has yet to read the result.
+    /// Half-done jobs are forgotten last, because the cluster's status depends on their records.
     fn forget_old_jobs(&mut self, just_ended: OperationId) {
         let mut ended = Vec::from_iter(self.all_jobs().filter(|job| job.state.is_over()));
-        ended.sort_by_key(|job| Reverse((job.id == just_ended, job.updated_ms, job.id)));
+        ended.sort_by_cached_key(|job| {
+            Reverse((job.id == just_ended, self.is_half_done(job), job.updated_ms, job.id))
+        });
         let mut items = 0;
         let mut forgotten = Vec::new();
         for (newer, job) in ended.into_iter().enumerate() {
@@ -101,7 +104,7 @@ impl PartitionMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::{JobAttempt, JobKind, JobUpdate, MAX_JOB_NOTICES};
+    use crate::jobs::{JobAttempt, JobItem, JobKind, JobStep, JobUpdate, MAX_JOB_NOTICES, StoreRestore};
     use crate::{Command, NodeId, SqlError};
 
     fn begin(map: &mut PartitionMap, kind: JobKind, key: Option<&str>) -> Result<OperationId, CommandError> {
@@ -158,6 +161,27 @@ mod tests {
         map.apply(end(long, 0)).unwrap();
         assert_eq!(map.jobs.len(), MAX_ENDED_JOBS);
         assert!(map.job(long).is_some());
+    }
+
+    #[test]
+    fn the_history_keeps_half_done_jobs() {
+        for (kind, step) in [
+            (JobKind::RotateAdminPassword, JobStep::UseSecret),
+            (JobKind::Restore(StoreRestore::default()), JobStep::RestoreDatabases),
+        ] {
+            let mut map = PartitionMap::default();
+            let failed = begin(&mut map, kind, None).unwrap();
+            let items = [("shop.app".to_owned(), JobItem::default())].into();
+            let update =
+                JobUpdate { step: Some(step), items, ..JobUpdate::failed(SqlError::io("n3 is down")) };
+            map.job_mut(failed).unwrap().advance(update, 0);
+            for _ in 0..2 * MAX_ENDED_JOBS {
+                let job = begin(&mut map, JobKind::RotateClusterKey, None).unwrap();
+                map.apply(end(job, 0)).unwrap();
+            }
+            assert_eq!(map.jobs.len(), MAX_ENDED_JOBS);
+            assert!(map.job(failed).is_some());
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Finds jobs in the map.
 
-use crate::jobs::{JobAttempt, JobKind, JobRecord};
-use crate::{CommandError, Extensible, OperationId, PartitionMap};
+use crate::backups::RESTORED_FROM;
+use crate::jobs::{JobAttempt, JobItem, JobItemState, JobKind, JobRecord, JobStep};
+use crate::{CommandError, Extensible, OperationId, OperationState, PartitionMap};
 
 fn record(stored: &Extensible<JobRecord>) -> &JobRecord {
     &stored.0
@@ -52,4 +53,50 @@ impl PartitionMap {
         }
         Ok(job)
     }
+
+    /// The latest rotation of this kind that got past its first step, if it has failed or was cancelled.
+    pub fn stopped_rotation(&self, kind: &JobKind) -> Option<&JobRecord> {
+        let begun =
+            self.all_jobs().filter(|job| job.spec.kind.repeats(kind) && job.step != JobStep::Recorded);
+        begun.max_by_key(|job| job.id).filter(|job| job.state.is_over() && job.state != OperationState::Done)
+    }
+
+    /// The items that a failed restore has left out, unless a later job has taken them up.
+    pub fn unrestored_items<'j>(&self, job: &'j JobRecord) -> Vec<&'j str> {
+        if !job.is_failed_restore() || self.all_jobs().any(|later| supersedes(self, later, job)) {
+            return Vec::new();
+        }
+        missing_items(self, job)
+    }
+
+    pub(crate) fn is_half_done(&self, job: &JobRecord) -> bool {
+        match &job.spec.kind {
+            JobKind::Restore(_) => !self.unrestored_items(job).is_empty(),
+            JobKind::PrepareCa { .. } => false,
+            kind => self.stopped_rotation(kind).is_some_and(|stopped| stopped.id == job.id),
+        }
+    }
+}
+
+/// Whether `later` has taken up all work of the restore `job`.
+fn supersedes(map: &PartitionMap, later: &JobRecord, job: &JobRecord) -> bool {
+    let kind = &later.spec.kind;
+    let covers = kind.conflicts_with(&job.spec.kind)
+        && (kind.server().is_none() || kind.server() == job.spec.kind.server());
+    let is_repetition = later.id > job.id && covers && later.step != JobStep::Recorded;
+    // A repetition that has failed counts only if it is reported in turn.
+    is_repetition && !(later.is_failed_restore() && missing_items(map, later).is_empty())
+}
+
+fn missing_items<'j>(map: &PartitionMap, job: &'j JobRecord) -> Vec<&'j str> {
+    let is_missing = |item: &JobItem| match item.state {
+        JobItemState::Done | JobItemState::Exists | JobItemState::Skipped | JobItemState::Excluded => false,
+        JobItemState::Unreadable => true,
+        JobItemState::Pending | JobItemState::Begun | JobItemState::Running { .. } | JobItemState::Failed => {
+            // An empty database may have taken the name.
+            let database = map.database_named(&item.server, &item.database);
+            database.is_none_or(|database| map.database_fact(database.id, RESTORED_FROM).is_none())
+        }
+    };
+    job.items.iter().filter(|(_, item)| is_missing(item)).map(|(name, _)| name.as_str()).collect()
 }
