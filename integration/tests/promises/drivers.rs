@@ -111,7 +111,6 @@ async fn clients_during(
     observer
         .run("CREATE TABLE turns (driver text, session int, turn int, step text, PRIMARY KEY (driver, session, turn, step))")
         .await?;
-    // pgbench cannot be stopped early, and must outlast the event on a slow machine.
     let with_pgbench = size::is_full();
     if with_pgbench {
         pgbench::prepare(&entry).await?;

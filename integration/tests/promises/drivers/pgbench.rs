@@ -1,14 +1,17 @@
 //! pgbench in all its modes, and with a connection for every transaction.
 
-use super::Event;
-use anyhow::{Context, ensure};
+use super::{DRIVER_LIMIT, Event, TURNS};
+use anyhow::{Context, bail, ensure};
 use quorate_integration::sql::TestSession;
-use quorate_integration::{Endpoint, binaries, driver, pgbench};
+use quorate_integration::{Endpoint, binaries, driver, pgbench, process};
+use rustix::process::Signal;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
 
-const SECONDS: u64 = 12;
-const LIMIT: Duration = Duration::from_secs(SECONDS + 45);
+const SHORTEST_RUN: Duration = Duration::from_secs(12);
+const STOP_LIMIT: Duration = Duration::from_secs(45);
 const CLIENTS: u32 = 2;
 /// Transactions per second; low, because all drivers run at once.
 const RATE: &str = "20";
@@ -28,14 +31,16 @@ pub async fn during(
 ) -> anyhow::Result<()> {
     let url = entry.url();
     let began = Instant::now();
-    let runs = async {
-        let output = futures::future::try_join_all(RUNS.map(|args| run(&url, args))).await;
-        (output, began.elapsed())
+    let stop = CancellationToken::new();
+    let runs = futures::future::try_join_all(RUNS.map(|args| run(&url, args, &stop)));
+    let happened = async {
+        let happened = happening.await;
+        tokio::time::sleep(SHORTEST_RUN.saturating_sub(began.elapsed()).max(TURNS)).await;
+        stop.cancel();
+        happened
     };
-    let happened = async { (happening.await, began.elapsed()) };
-    let ((output, ran), (happened, took)) = tokio::join!(runs, happened);
+    let (output, happened) = tokio::join!(runs, happened);
     happened?;
-    ensure!(took < ran, "it was over after {ran:?}, and {event:?} took {took:?}");
     let mut written = 0;
     for (args, output) in RUNS.iter().zip(output?) {
         let count = |name: &str| -> anyhow::Result<u64> {
@@ -64,16 +69,25 @@ pub async fn during(
     Ok(())
 }
 
-async fn run(url: &str, args: &[&str]) -> anyhow::Result<String> {
+async fn run(url: &str, args: &[&str], stop: &CancellationToken) -> anyhow::Result<String> {
     let mut command = Command::new(binaries::postgres("pgbench")?);
     driver::without_defaults(&mut command);
     // Retry 40001, as an application would.
-    command.args(["-n", "--max-tries=3", "-T", &SECONDS.to_string(), "-R", RATE]);
+    command.args(["-n", "--max-tries=3", "-T", &DRIVER_LIMIT.as_secs().to_string(), "-R", RATE]);
     // One thread per client: connecting blocks a thread, and its other clients could not finish their
     // transactions.
     command.args(["-c", &CLIENTS.to_string(), "-j", &CLIENTS.to_string()]);
     command.args(args).arg(url);
-    let output = driver::run(command, "", LIMIT).await?;
-    ensure!(output.success, "pgbench {args:?}: {}{}", output.out, output.err);
-    Ok(output.out)
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let pid = child.id().context("pgbench has no pid")?;
+    let mut ended = std::pin::pin!(child.wait_with_output());
+    tokio::select! {
+        output = &mut ended => bail!("pgbench {args:?} ended early: {output:?}"),
+        () = stop.cancelled() => {}
+    }
+    // The timer of `-T` sends this signal too: pgbench finishes its transactions and prints its report.
+    process::signal(pid, Signal::ALARM)?;
+    let output = tokio::time::timeout(STOP_LIMIT, ended).await.context("pgbench did not stop")??;
+    ensure!(output.status.success(), "pgbench {args:?}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
 }
