@@ -60,7 +60,7 @@ pub fn play(
             // The scenario's extra clients would dominate the run time.
             world.let_clients_work(false);
         } else {
-            let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
+            let until = nemesis.begin(&mut world, seed).max(world.now_ms + fault_ms);
             while world.now_ms < until && world.has_no_failure() {
                 nemesis.step(&mut world);
                 world.step()?;

@@ -9,24 +9,10 @@ use quorate_integration::{
 use std::time::Duration;
 
 const RESUME_LIMIT: Duration = Duration::from_secs(10);
-/// The watchdog waits a minute for each of these threads.
-const BACKGROUND: [&str; 2] = ["archive", "backup"];
 
 #[test]
 fn each_stuck_thread_of_a_primarys_node_is_found() {
-    hang_threads(&size::sample(&BACKGROUND, 1));
-}
-
-#[test]
-#[ignore = "make soak"]
-fn soak_both_stuck_background_threads_are_found() {
-    hang_threads(&BACKGROUND);
-}
-
-fn hang_threads(background: &[&'static str]) {
-    let mut all = vec!["streams", "proxy-0", "ring", "control"];
-    all.extend_from_slice(background);
-    let threads = size::select(&all, &["streams"]);
+    let threads = size::select(&["streams", "proxy-0", "ring", "control", "archive", "backup"], &["streams"]);
     let limit = Some(HEAL_LIMIT * (1 + threads.len() as u32));
     with_cluster(
         ClusterOptions { nodes: 3, failpoints: true, limit, ..ClusterOptions::default() },

@@ -20,6 +20,8 @@ const DRIFT_MILLIONTHS: u64 = 450;
 
 /// Share of worlds with one very long partition.
 const LONG_PARTITION_PERMILLE: u64 = 80;
+/// Any run of this many consecutive seeds, such as that of `make test-all`, has a long partition.
+const LONG_PARTITION_PERIOD: u64 = 50;
 
 type Link = (NodeId, NodeId);
 
@@ -77,9 +79,9 @@ impl Nemesis {
     }
 
     /// In some worlds, cuts the link between two nodes for a long time. Returns when that ends, or zero.
-    pub fn begin(&mut self, world: &mut SimWorld) -> u64 {
+    pub fn begin(&mut self, world: &mut SimWorld, seed: u64) -> u64 {
         let mut dice = world.dice.fork();
-        if !dice.chance(LONG_PARTITION_PERMILLE) {
+        if !dice.chance(LONG_PARTITION_PERMILLE) && !seed.is_multiple_of(LONG_PARTITION_PERIOD) {
             return 0;
         }
         let Some((a, b)) = pair(world, &mut dice) else { return 0 };

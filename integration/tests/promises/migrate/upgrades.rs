@@ -140,10 +140,9 @@ fn unlogged_tables_keep_their_rows() {
     });
 }
 
-/// An upgrade is an online import, whose test has each victim.
 #[test]
 #[ignore = "make test-all"]
-fn an_upgrade_survives_a_kill() {
+fn an_upgrade_survives_each_kind_of_kill() {
     kill_and_repeat(KillsPerVictim::Once);
 }
 
@@ -163,7 +162,7 @@ fn kill_and_repeat(kills: KillsPerVictim) {
                 ("target", Victim::Primary(&["demo.upgrade-old", "demo.old"])),
             ];
             let steps = MIGRATION_STEPS.into_iter().chain(["turning logical replication on"]);
-            for (step, (name, victim)) in kills.rounds(steps, &kills.one_or_all(&victims)) {
+            for (step, (name, victim)) in kills.rounds(steps, &victims) {
                 let round = async {
                     let (ports, upgrade) = database_of_15(cluster, "old").await?;
                     psql(&ports[0].url(), CHANGES).await?;
