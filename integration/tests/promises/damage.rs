@@ -100,7 +100,8 @@ fn bad_pages_and_a_missing_node_are_survived() {
 
 async fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let (admin, primary) = (cluster.admin().await?, view.primary()?);
+    let admin = cluster.admin().await?;
+    let primary = view.primary()?;
     let table = VictimTable::create(cluster, &view).await?;
     // A restart empties its buffers, and a switchover back makes it the primary again.
     admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), HEAL_LIMIT).await?;
@@ -179,8 +180,10 @@ async fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewri
     cluster: &Cluster,
 ) -> anyhow::Result<()> {
     let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let (table, victim) = (VictimTable::create(cluster, &view).await?, view.primary()?);
-    let (admin, app) = (cluster.admin().await?, cluster.nodes()[0].app());
+    let table = VictimTable::create(cluster, &view).await?;
+    let victim = view.primary()?;
+    let admin = cluster.admin().await?;
+    let app = cluster.nodes()[0].app();
     table.damage(victim, FileDamage::Shorten)?;
     app.session().await?.run("DELETE FROM damaged").await?;
     ensure!(damage::check(cluster).await? == [victim.replica.clone()], "the short file was not found");

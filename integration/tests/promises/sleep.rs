@@ -158,7 +158,8 @@ fn lost_copies_are_rebuilt_while_nobody_uses_it() {
 #[ignore = "make test-all"]
 fn it_is_restored_scrubbed_and_moved() {
     with_cluster(ClusterOptions { archive: true, ..ClusterOptions::default() }, async |cluster| {
-        let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+        let admin = cluster.admin().await?;
+        let port = cluster.nodes()[0].app();
         admin.rows(SOON).await?;
         port.session().await?.run("CREATE TABLE kept AS SELECT 1 AS n").await?;
         let slept = asleep(cluster, &admin).await?;
@@ -214,7 +215,8 @@ fn memory_is_waited_for_and_bounds_how_many_are_awake() {
 
 /// `demo.busy` must exist.
 async fn memory_bounds_how_many_are_awake(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+    let admin = cluster.admin().await?;
+    let port = cluster.nodes()[0].app();
     let names = ["app", "busy", "b", "c", "d"];
     for name in &names[2..] {
         admin.run_operation(&format!("CREATE DATABASE demo.{name}"), HEAL_LIMIT).await?;
@@ -239,7 +241,8 @@ async fn memory_bounds_how_many_are_awake(cluster: &mut Cluster) -> anyhow::Resu
 async fn a_wait_for_memory_is_reported_and_counts_as_an_interruption(
     cluster: &Cluster,
 ) -> anyhow::Result<()> {
-    let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app());
+    let admin = cluster.admin().await?;
+    let port = cluster.nodes()[0].app();
     admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
     let busy = port.with_database("busy").session().await?;
     busy.run("BEGIN").await?;

@@ -189,7 +189,8 @@ async fn a_standby_without_sql_gets_the_slots(cluster: &Cluster, ports: &[Endpoi
         DO $$ BEGIN FOR n IN 1..200 LOOP BEGIN INSERT INTO many VALUES (n); EXCEPTION WHEN others THEN END; END LOOP; END $$";
     let admin = cluster.admin().await?;
     let app = cluster.nodes()[0].app();
-    let (mut stream, open) = (LedgerStream::create(&ports[0], "kept").await?, app.session().await?);
+    let mut stream = LedgerStream::create(&ports[0], "kept").await?;
+    let open = app.session().await?;
     let ledger = crate::coordinator_loss::begin(cluster).await?;
     open.run(SAVEPOINTS).await?;
     for standby in cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries() {
@@ -221,7 +222,8 @@ async fn a_read_by_sql_that_fails_consumes_nothing(
     const READ: &str =
         "SELECT count(*) FROM pg_logical_slot_get_changes('polled', NULL, NULL) WHERE data ~ 'content:one'";
     LedgerStream::create(&ports[0], "polled").await?;
-    let (writer, reader) = (ports[0].session().await?, ports[1].session().await?);
+    let writer = ports[0].session().await?;
+    let reader = ports[1].session().await?;
     writer.run("SELECT pg_logical_emit_message(true, 'test', 'one'::text)").await?;
     let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     reader.run("SET statement_timeout = 500").await?;

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 /// The login `demo` has another password afterwards.
 pub async fn a_change_reaches_every_database(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let (admin, first) = (cluster.admin().await?, cluster.node("n2")?.app());
+    let admin = cluster.admin().await?;
+    let first = cluster.node("n2")?.app();
     first.session().await?.run("ALTER ROLE demo PASSWORD 'second'").await?;
     admin.run_operation("CREATE DATABASE demo.later", OPERATION_LIMIT).await?;
     let later = first.with_database("demo.later");
