@@ -78,6 +78,8 @@ impl<'a> TestRunner<'a> {
                 }
             });
             self.run_lane(&alone);
+            // The other jobs have ended, so a second CPU is free for what is left of the background.
+            self.run_lane(&background);
         });
     }
 
