@@ -179,7 +179,7 @@ fn records_hide_only_the_secrets_of_the_examples() {
 proptest::proptest! {
     #[test]
     fn no_mistyped_password_is_recorded(
-        clause in "PASSWORD|PASWORD|SET password =|SET app.key TO|SET password",
+        clause in "PASSWORD|PASWORD|SET password =|SET app[.]key TO|SET password",
         password in "['\"]?z[z1'\";$ .-]{0,8}['\"]?",
     ) {
         let text = refused_text(STATEMENTS, &format!("ALTER SERVER s {clause} {password}"), &[]);
