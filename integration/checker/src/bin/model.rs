@@ -5,6 +5,9 @@ use quorate_checker::report;
 use quorate_checker::suite::{self, BoundSize};
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Model checking of the daemon's decisions.
 #[derive(Parser)]
 struct Args {
