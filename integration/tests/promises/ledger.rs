@@ -45,7 +45,15 @@ async fn a_planted_loss_is_caught_and_an_honest_run_passes() -> anyhow::Result<(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_cut_in_the_middle_is_counted_and_replaced() -> anyhow::Result<()> {
     let plain = PlainCluster::start(&[]).await?;
-    let cut = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'demo'";
+    // A backend that is terminated in its quorum wait sends no 57P01, so a writer must wait for a lock instead.
+    let cut = "DO $$ BEGIN
+        LOCK ledger IN EXCLUSIVE MODE;
+        WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = 'ledger'::regclass AND NOT granted) LOOP
+            ASSERT clock_timestamp() < now() + interval '20 s', 'no writer waits for the lock';
+            PERFORM pg_sleep(0.01);
+        END LOOP;
+        PERFORM pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'demo';
+    END $$";
     let verdict = run(&plain, cut).await?;
     eprintln!("{verdict}");
     verdict.verify()?;
