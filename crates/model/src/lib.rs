@@ -58,6 +58,7 @@ pub use lookup::DatabaseName;
 pub use lsn::{Lsn, Timeline};
 pub use map::PartitionMap;
 pub use node::NodeRecord;
+pub use nodes::verdict::{BrokenLink, LinkFault, NodeFault, NodeVerdicts};
 pub use nodes::{disk, fleet, node, roster};
 pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
 pub use operation::{Operation, OperationKind, OperationState, OperationStep, SwitchoverOptions};

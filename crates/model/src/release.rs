@@ -62,6 +62,8 @@ features! {
         Repair: 0, 9;
         /// Jobs of pg_cron that run as sessions of the proxy.
         CronSessions: 0, 10;
+        /// Probes and verdicts of nodes, and repairs before a new primary opens.
+        Verdicts: 0, 10;
     }
     // The checks of these features are deleted in the next release.
     temporary {

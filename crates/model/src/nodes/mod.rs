@@ -4,3 +4,4 @@ pub mod disk;
 pub mod fleet;
 pub mod node;
 pub mod roster;
+pub mod verdict;

@@ -84,6 +84,15 @@ pub struct ReplicaDetails {
     /// How long ago that work last advanced, or waited in the queue. Time limits count from then.
     #[serde(skip_serializing_if = "is_default")]
     pub since_progress_ms: Option<u64>,
+    /// The age of a primary's oldest WAL that no quorum has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub quorum_wait_ms: u64,
+    /// A primary's longest current wait for a new backend.
+    #[serde(skip_serializing_if = "is_default")]
+    pub backend_wait_ms: u64,
+    /// One of those waits is past its limit, and reconnecting the tunnels has not helped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_stalled: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
