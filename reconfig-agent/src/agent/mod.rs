@@ -58,7 +58,7 @@ use crate::protocol::{AgentRequest, IncomingAgent, retain_own};
 use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
-use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
+use quorate_model::{DatabaseId, NodeId, NodeVerdicts, PartitionMap, ReplicaId};
 use quorate_tasks::{KeyedTasks, Task};
 use quorate_transport::{PeerNetwork, Protocol, Replied, RequestHandler, RpcError, TypedCalls};
 use replica::LocalReplica;
@@ -167,6 +167,11 @@ impl Agent {
     /// [`Agent::serve`].
     pub fn report_changes(&self) -> Option<watch::Receiver<()>> {
         self.0.coordinator.get().map(Coordinator::report_changes)
+    }
+
+    /// This node's verdicts on all nodes. None fails before [`Agent::serve`].
+    pub fn verdicts(&self) -> Arc<NodeVerdicts> {
+        self.0.coordinator.get().map(Coordinator::verdicts).unwrap_or_default()
     }
 
     /// Restores wait for this call.

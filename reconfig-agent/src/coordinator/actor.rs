@@ -22,8 +22,8 @@ use quorate_clock::unix_ms;
 use quorate_model::settings::REBUILDS_PER_NODE;
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, OperationStep,
-    PartitionMap, Phase, ReplicaReport,
+    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, NodeVerdicts, OperationId,
+    OperationStep, PartitionMap, Phase, ReplicaReport,
 };
 use quorate_tasks::{begin_run, spawn_once};
 use quorate_transport::PeerNetwork;
@@ -136,7 +136,11 @@ impl Actor {
         self.started.elapsed().as_micros() as u64 + 1
     }
 
-    pub async fn run(mut self, mut events: mpsc::Receiver<CoordinatorEvent>) {
+    pub async fn run(
+        mut self,
+        mut events: mpsc::Receiver<CoordinatorEvent>,
+        verdicts: watch::Receiver<Arc<NodeVerdicts>>,
+    ) {
         let mut recheck = Instant::now();
         let mut leader = self.leader.clone();
         let mut watch = self.watch.clone();
@@ -151,6 +155,7 @@ impl Actor {
                 () = tokio::time::sleep(rest) => None,
             };
             let _run = begin_run();
+            self.nodes.verdicts = verdicts.borrow().clone();
             if let Some(event) = event {
                 self.handle(event);
                 // Only the events that wait now: a steady stream of reports must not put the decisions off.
@@ -331,6 +336,7 @@ impl Actor {
                 leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
                 map: &map,
                 down: &self.nodes.down,
+                verdicts: &self.nodes.verdicts,
                 disks: &self.nodes.disks,
                 reports: &self.reports.latest,
                 timers: &self.timers,
@@ -436,6 +442,7 @@ impl Actor {
             leading_since_ms,
             map: &map,
             down: &self.nodes.down,
+            verdicts: &self.nodes.verdicts,
             disks: &self.nodes.disks,
             reports: &self.reports.latest,
             timers: &self.timers,

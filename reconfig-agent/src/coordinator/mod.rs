@@ -20,7 +20,7 @@ use crate::decide::Timers;
 use crate::map::{Leader, MapAccess};
 use inbox::CoordinatorEvent;
 use parking_lot::Mutex;
-use quorate_model::{NodeId, ReplicaReport};
+use quorate_model::{NodeId, NodeVerdicts, ReplicaReport};
 use quorate_tasks::Task;
 use quorate_transport::PeerNetwork;
 use std::collections::BTreeSet;
@@ -37,6 +37,7 @@ pub struct Coordinator {
     inbox: mpsc::Sender<CoordinatorEvent>,
     down: Arc<Mutex<BTreeSet<NodeId>>>,
     report_changes: watch::Receiver<()>,
+    verdicts: watch::Sender<Arc<NodeVerdicts>>,
 }
 
 impl Coordinator {
@@ -51,14 +52,15 @@ impl Coordinator {
         let (inbox, events) = mpsc::channel(QUEUE);
         let down = Arc::default();
         let actor = actor::Actor::new(me, timers, map, leader, peers, inbox.clone(), Arc::clone(&down));
-        let coordinator = Coordinator { inbox, down, report_changes: actor.report_changes() };
+        let (verdicts, verdict_changes) = watch::channel(Arc::default());
+        let coordinator = Coordinator { inbox, down, report_changes: actor.report_changes(), verdicts };
         Task::new("coordinator.decide")
             .woken_by("report")
             .woken_by("map")
             .woken_by("leadership")
             .woken_by("timer")
             .until(&stop)
-            .critical(actor.run(events))
+            .critical(actor.run(events, verdict_changes))
             .spawn();
         coordinator
     }
@@ -100,6 +102,15 @@ impl Coordinator {
     /// The ring received a packet from a suspect.
     pub fn alive(&self, node: NodeId) {
         self.send(CoordinatorEvent::Alive { node });
+    }
+
+    /// Replaces the verdicts. The leader acts on them at its next tick.
+    pub fn set_verdicts(&self, verdicts: Arc<NodeVerdicts>) {
+        self.verdicts.send_replace(verdicts);
+    }
+
+    pub fn verdicts(&self) -> Arc<NodeVerdicts> {
+        self.verdicts.borrow().clone()
     }
 
     /// Nodes that this coordinator considers down.

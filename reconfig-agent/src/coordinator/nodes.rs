@@ -5,7 +5,7 @@ use super::inbox::CoordinatorEvent;
 use crate::decide::{NodeDown, Timers};
 use crate::protocol::{PingNode, ask_disks, ask_reports_of, retain_own};
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, NodeId, PartitionMap};
+use quorate_model::{DiskReport, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::spawn_once;
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,7 @@ const REPORTS_DEADLINE: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub struct NodeMonitor {
     pub down: BTreeMap<NodeId, NodeDown>,
+    pub verdicts: Arc<NodeVerdicts>,
     pub disks: BTreeMap<NodeId, DiskReport>,
     checking: BTreeSet<NodeId>,
     /// Of a large cluster, while this node does not lead: the suspects that it would check.

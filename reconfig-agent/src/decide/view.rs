@@ -5,8 +5,8 @@ pub mod troubles;
 use super::timers::Timers;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaDetails,
-    ReplicaId, ReplicaReport, RunState, Wraparound,
+    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, NodeVerdicts, OperationId, PartitionMap,
+    ReplicaDetails, ReplicaId, ReplicaReport, RunState, Wraparound,
 };
 use std::collections::BTreeMap;
 use troubles::TroubleCache;
@@ -41,6 +41,7 @@ pub struct ClusterView<'a> {
     pub leading_since_ms: u64,
     pub map: &'a PartitionMap,
     pub down: &'a BTreeMap<NodeId, NodeDown>,
+    pub verdicts: &'a NodeVerdicts,
     /// The disk for replicas of each node that has told.
     pub disks: &'a BTreeMap<NodeId, DiskReport>,
     pub reports: &'a BTreeMap<ReplicaId, LastReport>,

@@ -196,6 +196,7 @@ impl LeasesModel {
         let (map, reports, claims) = (PartitionMap::default(), BTreeMap::new(), BTreeMap::new());
         let down: BTreeMap<NodeId, NodeDown> = BTreeMap::new();
         let view = ClusterView {
+            verdicts: &quorate_model::NodeVerdicts::new(),
             troubles: Default::default(),
             me: COORDINATOR,
             now_ms: state.coordinator_ms(),

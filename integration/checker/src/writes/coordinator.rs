@@ -171,6 +171,7 @@ fn decide(
         ..Timers::default()
     };
     let view = ClusterView {
+        verdicts: &quorate_model::NodeVerdicts::new(),
         troubles: Default::default(),
         me: coordinator.me,
         now_ms,

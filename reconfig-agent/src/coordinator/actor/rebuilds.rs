@@ -49,6 +49,7 @@ impl Actor {
             leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
             map,
             down: &self.nodes.down,
+            verdicts: &self.nodes.verdicts,
             disks: &self.nodes.disks,
             reports: &self.reports.latest,
             timers: &self.timers,

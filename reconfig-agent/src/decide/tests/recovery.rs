@@ -120,6 +120,7 @@ fn a_suspected_node_that_answers_keeps_its_primary() {
     let mut world = World::new(4);
     let reports = world.reports();
     let view = ClusterView {
+        verdicts: &quorate_model::NodeVerdicts::new(),
         troubles: Default::default(),
         me: world.me,
         now_ms: world.now,
