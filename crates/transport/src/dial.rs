@@ -34,7 +34,7 @@ pub(crate) fn dial<'a>(
     Box::pin(async move {
         let name = server_name(node).ok_or_else(|| CallError::Unreachable("it has no name".to_owned()))?;
         let tcp = TcpStream::connect(address).await.map_err(|e| unreachable("connecting", &e))?;
-        let is_shared = matches!(preface, Preface::Rpc(_) | Preface::Streams(_));
+        let is_shared = matches!(preface, Preface::Rpc(_) | Preface::OneCall(_) | Preface::Streams(_));
         tune(&tcp, is_shared).map_err(|e| unreachable("setting socket options", &e))?;
         let tls = TlsConnector::from(identity.credentials().client.clone())
             .connect(name, ReadAhead::new(tcp))

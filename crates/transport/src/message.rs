@@ -1,8 +1,8 @@
 //! Encoding of the connection preface, requests and responses.
 //!
 //! ```text
-//! preface := version u8 (1), purpose u8 (0: rpc, 255: many streams, else the kind of stream), hello bytes
-//! hello   := for rpc and many streams: the id of the caller's cluster, u128 big-endian, or nothing if it has none yet
+//! preface := version u8 (1), purpose u8 (0: rpc, 254: one call, 255: many streams, else the kind of stream), hello bytes
+//! hello   := for calls and many streams: the id of the caller's cluster, u128 big-endian, or nothing if it has none yet
 //! reply   := empty when accepted, else the refusal's text
 //! call    := tag u8 (1), id u64 big-endian, service u8, body
 //! answer  := tag u8 (2: result, 3: fault), id u64 big-endian, body
@@ -19,6 +19,7 @@ pub(crate) const MAX_PREFACE_BYTES: usize = 64 * 1024;
 pub(crate) const CALL_HEAD_BYTES: usize = 10;
 
 const PURPOSE_RPC: u8 = 0;
+const PURPOSE_ONE_CALL: u8 = 254;
 const PURPOSE_STREAMS: u8 = u8::MAX;
 const TAG_CALL: u8 = 1;
 const TAG_RESULT: u8 = 2;
@@ -30,6 +31,8 @@ pub(crate) enum Preface {
     /// Multiplexed streams, each of which declares its own kind.
     Streams(Option<ClusterId>),
     Stream(StreamKind, Bytes),
+    /// The end of this connection is no hint that the caller has failed. Since 0.10.
+    OneCall(Option<ClusterId>),
 }
 
 fn id_bytes(cluster: Option<ClusterId>) -> Vec<u8> {
@@ -40,6 +43,7 @@ impl Preface {
     pub(crate) fn encode(&self) -> Vec<u8> {
         match self {
             Preface::Rpc(cluster) => [&[VERSION, PURPOSE_RPC][..], &id_bytes(*cluster)].concat(),
+            Preface::OneCall(cluster) => [&[VERSION, PURPOSE_ONE_CALL][..], &id_bytes(*cluster)].concat(),
             Preface::Streams(cluster) => [&[VERSION, PURPOSE_STREAMS][..], &id_bytes(*cluster)].concat(),
             Preface::Stream(kind, hello) => [&[VERSION, *kind as u8][..], hello].concat(),
         }
@@ -48,7 +52,7 @@ impl Preface {
     /// The cluster that the sender claims to belong to.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         match self {
-            Preface::Rpc(cluster) | Preface::Streams(cluster) => *cluster,
+            Preface::Rpc(cluster) | Preface::OneCall(cluster) | Preface::Streams(cluster) => *cluster,
             Preface::Stream(..) => None,
         }
     }
@@ -62,6 +66,7 @@ impl Preface {
         }
         match purpose {
             PURPOSE_RPC => return Ok(Preface::Rpc(frame.try_get_u128().ok().map(ClusterId))),
+            PURPOSE_ONE_CALL => return Ok(Preface::OneCall(frame.try_get_u128().ok().map(ClusterId))),
             PURPOSE_STREAMS => return Ok(Preface::Streams(frame.try_get_u128().ok().map(ClusterId))),
             _ => {}
         }
@@ -134,6 +139,7 @@ mod tests {
     fn prefaces_survive_the_wire() {
         for preface in [
             Preface::Rpc(None),
+            Preface::OneCall(Some(ClusterId(7))),
             Preface::Streams(Some(ClusterId(7))),
             Preface::Stream(StreamKind::Gate, Bytes::from_static(b"d7")),
             Preface::Stream(StreamKind::Tunnel, Bytes::new()),

@@ -7,6 +7,7 @@ use quorate_model::{ClusterId, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
+use tokio::time::timeout;
 
 /// Calls between nodes. A call ends within its deadline. After `Unreachable` or `Timeout` it may have been
 /// executed, or may still be. Streams use [`Peers`] directly, which avoids dynamic dispatch.
@@ -27,6 +28,23 @@ pub trait PeerNetwork: Send + Sync + 'static {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError>;
+    /// Calls a node on a new connection, which ends with the call. Release 0.9 refuses that.
+    async fn call_anew(
+        &self,
+        to: NodeId,
+        service: Service,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.call(to, service, body, deadline).await
+    }
+    /// Whether the node's daemon reacts to a new connection that needs only small packets.
+    async fn answers_small_packets(&self, to: NodeId, deadline: Duration) -> bool {
+        let answer = self.call_anew(to, Service::Probe, Bytes::new(), deadline).await;
+        matches!(answer, Ok(_) | Err(CallError::Refused(_)))
+    }
+    /// Replaces the connection for calls to a node, and those for sessions that stay silent for `deadline`.
+    async fn replace_connections(&self, _to: NodeId, _deadline: Duration) {}
     /// Installs the handler of `service`.
     fn register(&self, service: Service, handler: Arc<dyn Handler>);
     /// Reports nodes whose connection broke, as a hint.
@@ -57,6 +75,25 @@ impl PeerNetwork for Peers {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         Peers::call(self, to, service, body, deadline).await
+    }
+
+    async fn call_anew(
+        &self,
+        to: NodeId,
+        service: Service,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        let calling = self.call_on_new_connection(to, service, body);
+        timeout(deadline, calling).await.unwrap_or(Err(CallError::Timeout(deadline)))
+    }
+
+    async fn answers_small_packets(&self, to: NodeId, deadline: Duration) -> bool {
+        matches!(timeout(deadline, self.connect_and_close(to)).await, Ok(Ok(())))
+    }
+
+    async fn replace_connections(&self, to: NodeId, deadline: Duration) {
+        self.replace_silent(to, deadline).await;
     }
 
     fn register(&self, service: Service, handler: Arc<dyn Handler>) {

@@ -1,5 +1,6 @@
 //! A node's connections to all other nodes.
 
+mod checks;
 mod server;
 
 use crate::dial::dial;

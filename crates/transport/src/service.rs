@@ -28,10 +28,12 @@ pub enum Service {
     Regions = 10,
     /// Copies and searches of the audit trail. Since 0.10.
     Audit = 11,
+    /// Probes of links, which carry what the nodes observe of each other. Since 0.10.
+    Probe = 12,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 11] = [
+    pub(crate) const ALL: [Service; 12] = [
         Service::Raft,
         Service::Map,
         Service::Agent,
@@ -43,6 +45,7 @@ impl Service {
         Service::Backups,
         Service::Regions,
         Service::Audit,
+        Service::Probe,
     ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {

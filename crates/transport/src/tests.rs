@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod enrolment;
+mod probes;
 mod recorded;
 mod requests;
 mod shared;

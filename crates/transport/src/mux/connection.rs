@@ -279,7 +279,7 @@ impl Connection {
         inner.broken.is_some() || inner.streams.get(&id).is_none_or(|half| half.our_end || half.is_reset())
     }
 
-    fn break_with(&self, error: &io::Error) {
+    pub(super) fn break_with(&self, error: &io::Error) {
         let mut inner = self.inner.lock();
         if inner.broken.is_some() {
             return;

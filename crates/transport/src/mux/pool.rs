@@ -5,17 +5,22 @@ use crate::CallError;
 use crate::dial::dial;
 use crate::identity::Identity;
 use crate::message::Preface;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_tasks::spawn_once;
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 /// Limit of one connection attempt. Other streams wait for it, and a new attempt may find the node back.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Every release resets a stream of this kind at once, so opening one serves as a ping.
+const UNKNOWN_KIND: u8 = 0;
 
 /// Connections are per thread, so that streams and their driver stay on one core.
 #[derive(Default)]
@@ -73,19 +78,39 @@ impl StreamPool {
 
     /// Retires all connections to the node, so that the next stream opens a new one.
     pub(crate) fn retire(&self, node: NodeId) {
-        let places: Vec<_> = {
-            let places = self.entries.lock();
-            places.iter().filter(|((to, _), _)| *to == node).map(|(_, place)| Arc::clone(place)).collect()
-        };
-        for place in places {
+        for place in self.entries_of(node) {
             if let Some(connection) = place.connection.lock().take() {
                 connection.retire();
             }
         }
     }
 
+    /// Fails the streams of each connection to the node that does not answer within `deadline`.
+    pub(crate) async fn break_silent(&self, node: NodeId, deadline: Duration) {
+        let mut checks = Vec::new();
+        for place in self.entries_of(node) {
+            checks.extend(place.usable().map(|connection| break_if_silent(connection, deadline)));
+        }
+        join_all(checks).await;
+    }
+
+    fn entries_of(&self, node: NodeId) -> Vec<Arc<PoolEntry>> {
+        let places = self.entries.lock();
+        places.iter().filter(|((to, _), _)| *to == node).map(|(_, place)| Arc::clone(place)).collect()
+    }
+
     fn entry(&self, node: NodeId) -> Arc<PoolEntry> {
         let key = (node, std::thread::current().id());
         Arc::clone(self.entries.lock().entry(key).or_default())
+    }
+}
+
+async fn break_if_silent(connection: Arc<Connection>, deadline: Duration) {
+    let Some(mut stream) = connection.open(UNKNOWN_KIND, &[]) else { return };
+    let is_late = timeout(deadline, stream.read_u8()).await.is_err();
+    // The answer may wait in the kernel for a busy thread of this node.
+    if is_late && stream.is_silent() {
+        connection.break_with(&io::Error::new(io::ErrorKind::TimedOut, "the connection has fallen silent"));
+        connection.retire();
     }
 }

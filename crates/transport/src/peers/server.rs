@@ -183,6 +183,7 @@ async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, stream: 
             tracing::debug!(node = %peers.me(), peer = %from, %error, "a connection for calls ended");
             peers.report_lost(from);
         }
+        Preface::OneCall(_) => drop(serve_calls(peers, from, stream).await),
         preface => {
             let serving = Arc::clone(peers);
             let serve = move |stream| async move {

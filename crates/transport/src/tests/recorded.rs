@@ -15,6 +15,7 @@ async fn recorded_connections() {
         .fixed("preface of calls without a cluster", Preface::Rpc(None).encode())
         .fixed("preface of calls", Preface::Rpc(Some(ClusterId(0x0102))).encode())
         .fixed("preface of many streams", Preface::Streams(Some(ClusterId(0x0102))).encode())
+        .fixed("preface of one call", Preface::OneCall(Some(ClusterId(0x0102))).encode())
         .fixed("result", RpcResponse::head(0x0102, false))
         .fixed("fault", RpcResponse::head(0x0102, true));
     for kind in StreamKind::ALL {
