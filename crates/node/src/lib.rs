@@ -12,6 +12,7 @@ mod exit_record;
 pub mod health;
 pub mod http;
 mod job_secrets;
+mod log_queue;
 pub mod metrics;
 pub mod pid_file;
 mod recent_log;

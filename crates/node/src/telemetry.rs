@@ -1,13 +1,19 @@
 //! Sets up logging to stderr and the metrics recorder. `QUORATE_LOG` takes tracing's filter syntax.
 //!
-//! If the log's disk is full, lines are lost and the daemon continues.
+//! If the log's disk is full or its pipe stays blocked, lines are lost and the daemon continues.
 
+use crate::log_queue::LogQueue;
 use crate::metrics;
 use metrics_exporter_prometheus::PrometheusHandle;
 use quorate_tasks::{NextRun, Task};
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{IsTerminal, Write};
+use std::panic::PanicHookInfo;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
 
 /// The environment variable that filters the log.
 const FILTER_VARIABLE: &str = "QUORATE_LOG";
@@ -39,7 +45,22 @@ const MOVED_TARGETS: [(&str, &str); 15] = [
 /// Histograms grow until they are drained.
 const UPKEEP: Duration = Duration::from_secs(5);
 
+/// How long a warning waits to be written. A kill or an abort may follow it, which flushes nothing.
+const URGENT_WAIT: Duration = Duration::from_millis(20);
+/// How long a process that ends waits for its log.
+const EXIT_WAIT: Duration = Duration::from_secs(2);
+
+/// Until it is set, lines go straight to stderr.
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+
+/// The caller must [`flush`] before the process exits or runs another program.
 pub fn init() {
+    if QUEUE.get().is_none()
+        && let Ok(queue) = LogQueue::start(std::io::stderr())
+    {
+        QUEUE.get_or_init(|| queue);
+        std::panic::set_hook(Box::new(log_panic));
+    }
     let given = std::env::var(FILTER_VARIABLE)
         .ok()
         .and_then(|text| EnvFilter::try_new(with_moved_targets(&text)).ok());
@@ -49,10 +70,64 @@ pub fn init() {
         .compact()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(|| OneLine(std::io::stderr()))
+        .with_writer(QueuedStderr { is_urgent: false })
         // Write errors would be reported with `eprintln!`, which panics.
         .log_internal_errors(false)
         .try_init();
+}
+
+/// Waits for a bounded time until the queued lines are written.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(EXIT_WAIT);
+    }
+}
+
+/// The standard hook writes to stderr itself, and would block with it.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or("<unnamed>");
+    print_line(&format!("thread '{name}' {panic}"));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        print_line(&format!("stack backtrace:\n{backtrace}"));
+    }
+    if name == "main" {
+        flush();
+    }
+}
+
+/// Takes whole lines.
+#[derive(Clone, Copy)]
+struct QueuedStderr {
+    is_urgent: bool,
+}
+
+impl Write for QueuedStderr {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let Some(queue) = QUEUE.get() else { return std::io::stderr().write(line) };
+        queue.push(line.to_vec());
+        if self.is_urgent && !queue.is_behind() {
+            queue.flush(URGENT_WAIT);
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<'a> MakeWriter<'a> for QueuedStderr {
+    type Writer = OneLine<QueuedStderr>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        OneLine(*self)
+    }
+
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Self::Writer {
+        OneLine(QueuedStderr { is_urgent: *event.level() <= Level::WARN })
+    }
 }
 
 /// Adds a directive for the new place of each target that has moved.
@@ -90,7 +165,8 @@ impl<W: Write> Write for OneLine<W> {
 
 /// Writes a line to stderr and ignores write errors.
 pub fn print_line(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let line = format!("{text}\n");
+    let _ = QueuedStderr { is_urgent: true }.write_all(line.as_bytes());
 }
 
 /// Installs the metrics recorder and spawns its upkeep task. Call it once per process.
@@ -112,9 +188,10 @@ pub fn init_metrics() -> anyhow::Result<PrometheusHandle> {
 mod tests {
     use super::*;
     use std::fs::OpenOptions;
-    use std::process::Command;
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
 
-    /// Set in the child process, which runs the same test with stderr on /dev/full.
+    /// Set in the child process, which runs the same test with a stderr that takes nothing.
     const INSIDE: &str = "QUORATE_TEST_FULL_STDERR";
 
     #[test]
@@ -132,6 +209,39 @@ mod tests {
         let mut log = OneLine(Vec::new());
         log.write_all(b"role a\r\nWARN forged\n").unwrap();
         assert_eq!(log.0, b"role a  WARN forged\n");
+    }
+
+    #[test]
+    fn a_blocked_pipe_holds_up_nobody_and_gets_the_last_lines() {
+        if std::env::var_os(INSIDE).is_some() {
+            init();
+            let filler = "x".repeat(2_000);
+            for _ in 0..2_000 {
+                tracing::warn!("{filler}");
+            }
+            assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
+            tracing::info!("the last line");
+            std::io::stdout().write_all(b"all is logged\n").unwrap();
+            flush();
+            return;
+        }
+        let name = "telemetry::tests::a_blocked_pipe_holds_up_nobody_and_gets_the_last_lines";
+        let mut inside = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", name, "--nocapture"])
+            .env(INSIDE, "1")
+            .env_remove(FILTER_VARIABLE)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut reported = BufReader::new(inside.stdout.take().unwrap()).lines();
+        let has_logged = reported.any(|line| line.unwrap().contains("all is logged"));
+        let output = inside.wait_with_output().unwrap();
+        assert!(has_logged && output.status.success());
+        let log = String::from_utf8_lossy(&output.stderr);
+        for text in ["log lines were dropped", "panicked at", "on purpose", "the last line"] {
+            assert!(log.contains(text), "{text}");
+        }
     }
 
     /// A panic while logging would kill the calling task, such as the coordinator.

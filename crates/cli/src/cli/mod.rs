@@ -154,8 +154,13 @@ pub struct CommonArgs {
 pub fn main() -> ExitCode {
     let outcome = run(Cli::parse().command);
     progress::clear();
-    let Err(error) = outcome else { return ExitCode::SUCCESS };
-    let CommandFailure { message, hint, status, .. } = CommandFailure::of(&error);
+    let status = outcome.map_or_else(|error| report_failure(&error), |()| ExitCode::SUCCESS);
+    telemetry::flush();
+    status
+}
+
+fn report_failure(error: &anyhow::Error) -> ExitCode {
+    let CommandFailure { message, hint, status, .. } = CommandFailure::of(error);
     if !message.is_empty() {
         say(&format!("error: {message}"));
     }

@@ -27,6 +27,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(90);
 
 /// Runs the same program afresh, which ends every thread and closes every port of the node. Returns only on failure.
 pub(super) fn take_over(seconds: u32) -> anyhow::Error {
+    crate::telemetry::flush();
     let error = program::again(Path::new(program::RUNNING)).env(TRIAL_VARIABLE, seconds.to_string()).exec();
     anyhow::Error::new(error).context("the supervisor cannot be started")
 }
