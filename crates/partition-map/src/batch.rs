@@ -2,6 +2,7 @@
 //! burst costs few flushes and a single proposal is not delayed.
 
 use crate::types::{MapProposal, ProposalResult, Proposals, Raft};
+use crate::wire::encoded_bytes;
 use openraft::error::{ClientWriteError, RaftError};
 use quorate_tasks::{begin_run, once};
 use std::time::Duration;
@@ -11,6 +12,8 @@ use tokio::time::timeout;
 const QUEUE_PROPOSALS: usize = 1024;
 /// Proposals of one entry.
 const BATCH_PROPOSALS: usize = 128;
+/// An entry of this size takes no further proposal, because it is replicated in one piece.
+const BATCH_BYTES: usize = 1024 * 1024;
 /// One entry is replicated while the next is written.
 const ENTRIES_IN_FLIGHT: usize = 2;
 /// A leader that cannot reach a quorum would hold its proposals forever.
@@ -54,9 +57,13 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<QueuedProposal>) {
         while in_flight.len() >= ENTRIES_IN_FLIGHT {
             in_flight.join_next().await;
         }
-        let mut batch = Vec::new();
-        if queue.recv_many(&mut batch, BATCH_PROPOSALS).await == 0 {
-            return;
+        let Some(first) = queue.recv().await else { return };
+        let mut bytes = encoded_bytes(&first.proposal);
+        let mut batch = vec![first];
+        while batch.len() < BATCH_PROPOSALS && bytes < BATCH_BYTES {
+            let Ok(next) = queue.try_recv() else { break };
+            bytes += encoded_bytes(&next.proposal);
+            batch.push(next);
         }
         let run = begin_run();
         let writing = write(raft.clone(), batch);

@@ -14,7 +14,7 @@ const MANY_VOTERS: usize = 5;
 const SNAPSHOT_EVERY_ENTRIES: u64 = 1000;
 /// Entries kept behind a snapshot, so that a node that was away for a moment needs no snapshot.
 const ENTRIES_KEPT: u64 = 1000;
-const SNAPSHOT_CHUNK_BYTES: u64 = 1024 * 1024;
+const SNAPSHOT_CHUNK_BYTES: u64 = 256 * 1024;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 2_000;
 const APPEND_ENTRIES_MAX: u64 = 256;
 
@@ -115,7 +115,7 @@ impl MapConfig {
             election_timeout_max: self.election_min_ms,
             // Unused, but it must be less.
             election_timeout_min: self.election_min_ms - 1,
-            // The deadline of an append. If a flush takes longer, the repetition finds the entries there.
+            // The deadline of a heartbeat. An append with entries gets a `TransferAllowance` on top.
             heartbeat_interval: self.election_min_ms - 2,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
             snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,

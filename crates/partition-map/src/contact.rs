@@ -1,10 +1,12 @@
 //! Tracks the last contact with a leader, and this node's own leadership.
 
+use crate::fitness::{FailedNodes, HandoverAttempts, LeaderFitness, handover_time};
 use crate::types::{Metrics, Vote};
 use crate::wire::Poll;
 use openraft::ServerState;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
+use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
 /// Who leads the map, as far as this node knows.
@@ -16,6 +18,8 @@ pub struct Leadership {
     pub is_me: bool,
 }
 
+/// Raft's lease begins when its core takes a request, some time after the arrival.
+const LEASE_MARGIN: Duration = Duration::from_millis(25);
 /// The most that a slow disk adds to a timeout. A leader that is slower is better replaced.
 const LONGEST_DISK_WAIT: Duration = Duration::from_secs(10);
 
@@ -38,15 +42,25 @@ struct ContactState {
     since_quorum: Option<Duration>,
     quorum_timeout: Duration,
     asked_to_vote: Option<Instant>,
+    /// Requests name the leader too, because the metrics stand still while Raft waits for its disk.
+    leader: Option<NodeId>,
+    vote_since: Instant,
+    /// A leader whose requests are refused, and until when.
+    ignored: Option<(NodeId, Instant)>,
+    silent_until: Instant,
+    silences: HandoverAttempts,
 }
 
 /// Written by the Raft service and the metrics task, and read for elections.
-pub(crate) struct LeaderContact(Mutex<ContactState>);
+pub(crate) struct LeaderContact {
+    state: Mutex<ContactState>,
+    failed: watch::Receiver<FailedNodes>,
+}
 
 impl LeaderContact {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new(failed: watch::Receiver<FailedNodes>, now: Instant) -> Self {
         let vote = Vote::default();
-        LeaderContact(Mutex::new(ContactState {
+        let state = Mutex::new(ContactState {
             last_contact: now,
             reported_at: now,
             vote,
@@ -54,31 +68,88 @@ impl LeaderContact {
             since_quorum: None,
             quorum_timeout: Duration::ZERO,
             asked_to_vote: None,
-        }))
+            leader: None,
+            vote_since: now,
+            ignored: None,
+            silent_until: now,
+            silences: HandoverAttempts::default(),
+        });
+        LeaderContact { state, failed }
+    }
+
+    pub(crate) fn verdict_changes(&self) -> watch::Receiver<FailedNodes> {
+        self.failed.clone()
+    }
+
+    pub(crate) fn fitness(&self, node: NodeId) -> LeaderFitness {
+        self.failed.borrow().fitness(node)
+    }
+
+    /// Whether there is a leader, and `candidate` would be a better one by this node's verdicts.
+    pub(crate) fn prefers(&self, candidate: NodeId) -> bool {
+        let leader = self.state.lock().leader;
+        leader.is_some_and(|leader| self.fitness(candidate) > self.fitness(leader))
     }
 
     /// Records a leader's request, unless that leader was deposed.
     pub(crate) fn record_request(&self, leader: &Vote, now: Instant) {
-        let mut seen = self.0.lock();
+        let mut seen = self.state.lock();
         if *leader >= seen.vote {
             seen.last_contact = now;
+            seen.leader = leader.leader_id.voted_for().map(NodeId);
         }
     }
 
-    pub(crate) fn record_vote_request(&self, now: Instant) {
-        self.0.lock().asked_to_vote = Some(now);
+    /// Returns how long the request must wait. Raft grants no vote within the leader's lease, so for a better candidate
+    /// this node ignores the leader and lets the lease run out.
+    pub(crate) fn record_vote_request(&self, candidate: NodeId, lease: Duration, now: Instant) -> Duration {
+        let is_preferred = self.prefers(candidate);
+        let mut seen = self.state.lock();
+        let mut wait = Duration::ZERO;
+        if is_preferred && !seen.leads {
+            seen.ignored = seen.leader.map(|leader| (leader, now + handover_time(lease)));
+            wait = (seen.last_contact + lease + LEASE_MARGIN).saturating_duration_since(now);
+        }
+        seen.asked_to_vote = Some(now + wait);
+        wait
+    }
+
+    pub(crate) fn ignores(&self, leader: NodeId, now: Instant) -> bool {
+        self.state.lock().ignored.is_some_and(|(node, until)| node == leader && now < until)
+    }
+
+    /// Has this leader send nothing for one election's time, since openraft cannot transfer leadership. Returns whether
+    /// a silence has begun.
+    pub(crate) fn fall_silent_if_due(&self, lease: Duration, now: Instant) -> bool {
+        let mut seen = self.state.lock();
+        // A new leader first passes on its log, which may be why it was elected.
+        let is_due = now >= seen.vote_since + handover_time(lease) && seen.silences.is_due(now);
+        if is_due {
+            seen.silences.record(lease, now);
+            seen.silent_until = now + handover_time(lease);
+        }
+        is_due
+    }
+
+    pub(crate) fn is_silent(&self, now: Instant) -> bool {
+        now < self.state.lock().silent_until
     }
 
     /// When another node's election was last seen.
     pub(crate) fn asked_to_vote(&self) -> Option<Instant> {
-        self.0.lock().asked_to_vote
+        self.state.lock().asked_to_vote
     }
 
     pub(crate) fn record_metrics(&self, metrics: &Metrics, quorum_timeout: Duration, now: Instant) {
-        let mut seen = self.0.lock();
+        let mut seen = self.state.lock();
         seen.quorum_timeout = quorum_timeout;
         seen.reported_at = now;
-        seen.vote = metrics.vote;
+        if seen.vote != metrics.vote {
+            seen.vote = metrics.vote;
+            seen.vote_since = now;
+            seen.leader = metrics.current_leader.map(NodeId);
+            seen.silent_until = seen.silent_until.min(now);
+        }
         seen.leads = metrics.state == ServerState::Leader;
         if seen.leads {
             // A deposed leader must not start an election immediately.
@@ -88,24 +159,30 @@ impl LeaderContact {
     }
 
     pub(crate) fn last_contact(&self) -> Instant {
-        self.0.lock().last_contact
+        self.state.lock().last_contact
     }
 
     /// The answer to a poll. `is_current`: the asker's log is at least as recent as this node's.
-    pub(crate) fn would_vote(&self, is_current: bool, lease: Duration, now: Instant) -> Poll {
+    pub(crate) fn would_vote(&self, asker: NodeId, is_current: bool, lease: Duration, now: Instant) -> Poll {
+        if is_current && self.prefers(asker) {
+            return Poll::Yes;
+        }
         if self.leads(now) {
             return Poll::Leading;
         }
-        let misses_leader = now.saturating_duration_since(self.last_contact()) >= lease;
+        let delay = self.fitness(asker).election_delay(lease);
+        let misses_leader = now.saturating_duration_since(self.last_contact()) >= lease + delay;
         if misses_leader && is_current { Poll::Yes } else { Poll::No }
     }
 
     /// Whether this node leads and reached a quorum recently. Stays true briefly while Raft waits for a slow
     /// disk.
     pub(crate) fn leads(&self, now: Instant) -> bool {
-        let seen = *self.0.lock();
+        let seen = *self.state.lock();
         let silent = now.saturating_duration_since(seen.reported_at);
-        seen.leads && seen.since_quorum.is_some_and(|since| since + silent < seen.quorum_timeout)
+        seen.leads
+            && now >= seen.silent_until
+            && seen.since_quorum.is_some_and(|since| since + silent < seen.quorum_timeout)
     }
 }
 
@@ -125,8 +202,18 @@ pub(crate) fn leadership(metrics: &Metrics, quorum_timeout: Duration) -> Leaders
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_model::{NodeFault, NodeVerdicts};
 
     const TIMEOUT: Duration = Duration::from_secs(1);
+
+    const LEASE: Duration = Duration::from_millis(250);
+
+    fn with_failed(nodes: &[u64], now: Instant) -> LeaderContact {
+        let faults = nodes.iter().map(|id| (NodeId(*id), NodeFault::Disk)).collect();
+        let mut failed = FailedNodes::default();
+        failed.update(&NodeVerdicts { faults, ..NodeVerdicts::new() }, now);
+        LeaderContact::new(watch::channel(failed).1, now)
+    }
 
     fn report(state: ServerState, since_quorum: Option<u64>) -> Metrics {
         let mut metrics = Metrics::new_initial(1);
@@ -156,7 +243,7 @@ mod tests {
     #[test]
     fn a_leader_that_waits_for_its_disk_leads_for_a_while() {
         let start = Instant::now();
-        let contact = LeaderContact::new(start);
+        let contact = with_failed(&[], start);
         contact.record_metrics(&report(ServerState::Leader, Some(100)), TIMEOUT, start);
         assert!(contact.leads(start + Duration::from_millis(899)));
         assert!(!contact.leads(start + Duration::from_millis(900)));
@@ -165,9 +252,31 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_leader_is_ignored_only_for_a_better_candidate_and_only_for_a_while() {
+        let start = Instant::now();
+        let contact = with_failed(&[1, 3], start);
+        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
+        assert_eq!(contact.would_vote(NodeId(2), true, LEASE, start), Poll::Yes);
+        assert_eq!(contact.would_vote(NodeId(2), false, LEASE, start), Poll::No);
+        assert_eq!(contact.record_vote_request(NodeId(3), LEASE, start), Duration::ZERO);
+        assert!(!contact.ignores(NodeId(1), start));
+        assert!(contact.record_vote_request(NodeId(2), LEASE, start) > LEASE);
+        assert!(contact.ignores(NodeId(1), start + LEASE));
+        assert!(!contact.ignores(NodeId(1), start + handover_time(LEASE)));
+    }
+
+    #[test]
+    fn a_failed_candidate_is_the_last_resort() {
+        let start = Instant::now();
+        let contact = with_failed(&[3], start);
+        assert_eq!(contact.would_vote(NodeId(3), true, LEASE, start + 8 * LEASE), Poll::No);
+        assert_eq!(contact.would_vote(NodeId(3), true, LEASE, start + 9 * LEASE), Poll::Yes);
+    }
+
+    #[test]
     fn a_deposed_leader_is_not_heard() {
         let start = Instant::now();
-        let contact = LeaderContact::new(start);
+        let contact = with_failed(&[], start);
         contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
         let later = start + Duration::from_millis(5);
         contact.record_request(&Vote::new_committed(2, 2), later);
@@ -179,11 +288,11 @@ mod tests {
     #[test]
     fn only_a_voter_that_misses_the_leader_agrees_to_an_election() {
         let (start, lease) = (Instant::now(), Duration::from_millis(250));
-        let contact = LeaderContact::new(start);
-        assert_eq!(contact.would_vote(true, lease, start + lease / 2), Poll::No);
-        assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Yes);
-        assert_eq!(contact.would_vote(false, lease, start + lease), Poll::No);
+        let contact = with_failed(&[], start);
+        assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease / 2), Poll::No);
+        assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease), Poll::Yes);
+        assert_eq!(contact.would_vote(NodeId(2), false, lease, start + lease), Poll::No);
         contact.record_metrics(&report(ServerState::Leader, Some(0)), TIMEOUT, start);
-        assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Leading);
+        assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease), Poll::Leading);
     }
 }

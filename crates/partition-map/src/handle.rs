@@ -1,6 +1,7 @@
 //! The map as the rest of the node uses it.
 
 use crate::contact::Leadership;
+use crate::fitness::{FailedNodes, LeaderFitness};
 use crate::rollback::Acknowledgements;
 use crate::store::{MemoryDisk, PublishedMap, Store, StoreLocation};
 use crate::supervisor::{RaftHandles, RaftSupervisor};
@@ -13,7 +14,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
-use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
+use quorate_model::{Command, CommandResult, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::Task;
 use quorate_transport::{CallError, EncodedRequest, PeerNetwork, Request, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +65,7 @@ struct Inner {
     leadership: watch::Receiver<Leadership>,
     member_changes: watch::Receiver<()>,
     fault: watch::Receiver<Option<String>>,
+    failed: watch::Sender<FailedNodes>,
     incarnation: u64,
     next_number: AtomicU64,
     recoveries: mpsc::Sender<BTreeSet<NodeId>>,
@@ -107,6 +109,7 @@ impl MapHandle {
         config.check()?;
         let (node, first_voters, cluster) = (config.node, config.voters.clone(), config.cluster);
         let path = config.dir.join(FILE);
+        let failed = watch::Sender::new(FailedNodes::default());
         let supervisor = RaftSupervisor {
             config,
             peers: peers.clone(),
@@ -114,6 +117,7 @@ impl MapHandle {
             acknowledged: Acknowledgements::default(),
             leadership: watch::Sender::default(),
             member_changes: watch::Sender::default(),
+            failed: failed.subscribe(),
             fault: watch::Sender::default(),
         };
         let opened = Store::open(place, node, supervisor.shown.clone())
@@ -139,6 +143,7 @@ impl MapHandle {
             leadership: supervisor.leadership.subscribe(),
             member_changes: supervisor.member_changes.subscribe(),
             fault: supervisor.fault.subscribe(),
+            failed,
             incarnation,
             next_number: AtomicU64::new(0),
             recoveries,
@@ -249,6 +254,18 @@ impl MapHandle {
         self.0.fault.clone()
     }
 
+    /// A node that fails its verdict, or is an end of a cut pair, leads only while no better one can be elected. A voter
+    /// that fails it for [`MapConfig::replace_after`] is replaced like a lost one.
+    pub fn set_verdicts(&self, verdicts: Arc<NodeVerdicts>) {
+        self.0.failed.send_if_modified(|failed| failed.update(&verdicts, Instant::now()));
+    }
+
+    /// The age of the log's flush that is under way, or the duration of one that has just ended. It is zero while the
+    /// map is idle.
+    pub fn flush_wait(&self) -> Duration {
+        self.0.run.borrow().as_ref().map_or(Duration::ZERO, |run| run.log.flush_wait())
+    }
+
     /// `leader`, `follower`, `learner` or `unknown`.
     pub fn role_of(&self, node: NodeId) -> &'static str {
         let run = self.0.run.borrow().clone();
@@ -347,7 +364,14 @@ impl MapHandle {
                 sleep(ASK_PAUSE).await;
                 continue;
             };
-            match self.0.peers.ask_encoded(target, &question, REQUEST_TIMEOUT.min(left)).await {
+            let asking = self.0.peers.ask_encoded(target, &question, REQUEST_TIMEOUT.min(left));
+            let answer = tokio::select! {
+                biased;
+                answer = asking => answer,
+                // A leader that was replaced may never answer.
+                true = self.until_succeeded(target) => Ok(Err(NotServed::Uncertain)),
+            };
+            match answer {
                 Ok(Err(NotServed::NotLeader(Some(leader)))) if leader != target.0 => {
                     hint = Some(NodeId(leader));
                 }
@@ -355,18 +379,30 @@ impl MapHandle {
                 Ok(Err(NotServed::Uncertain)) | Err(_) => asked_leader = true,
                 Ok(Ok(answer)) => return Ok(answer),
             }
-            if hint.is_none() {
+            if hint.is_none_or(|leader| leader == self.0.node) {
                 sleep(ASK_PAUSE).await;
             }
         }
         if asked_leader { Err(MapError::Timeout(ASK_TIMEOUT)) } else { Err(MapError::NoLeader) }
     }
 
+    /// Waits for news of another leader than `node`. Returns false if the map has stopped.
+    async fn until_succeeded(&self, node: NodeId) -> bool {
+        let mut leadership = self.leadership();
+        let known = leadership.borrow().leader;
+        let is_succeeded = |now: &Leadership| ![None, known, Some(node)].contains(&now.leader);
+        leadership.wait_for(is_succeeded).await.is_ok()
+    }
+
     /// The presumed leader, or else each voter in turn.
     fn target(&self, hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
+        // A failed leader may never learn of its successor, so it asks the others.
+        let has_failed = self.0.failed.borrow().fitness(self.0.node) == LeaderFitness::Failed;
+        let has_yielded = has_failed && self.0.leadership.borrow().leader.is_none();
         let run = self.0.run.borrow().clone();
         let metrics = run.as_ref().map(|run| run.metrics.borrow()).filter(|m| m.running_state.is_ok());
-        if let Some(leader) = hint.or(metrics.as_ref().and_then(|m| m.current_leader).map(NodeId)) {
+        let presumed = hint.or(metrics.as_ref().and_then(|m| m.current_leader).map(NodeId));
+        if let Some(leader) = presumed.filter(|leader| !has_yielded || *leader != self.0.node) {
             return Some(leader);
         }
         let membership = metrics.as_ref().map(|m| m.membership_config.membership());
@@ -378,7 +414,7 @@ impl MapHandle {
         if voters.is_empty() {
             voters = self.0.peers.nodes();
         }
-        let leads = metrics.is_some_and(|m| m.state == ServerState::Leader);
+        let leads = !has_yielded && metrics.is_some_and(|m| m.state == ServerState::Leader);
         voters.retain(|id| *id != self.0.node || leads);
         (!voters.is_empty()).then(|| voters[attempt % voters.len()])
     }

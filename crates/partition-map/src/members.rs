@@ -1,6 +1,7 @@
 //! The leader's membership changes: adding new nodes, removing outdated and leaving ones, and replacing lost voters.
 
 use crate::MapConfig;
+use crate::fitness::FailedNodes;
 use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
 use crate::types::{MapProposal, Metrics, ProposalId, Proposals, Raft};
@@ -74,6 +75,7 @@ pub(crate) struct MembershipManager {
     pub(crate) incarnation: u64,
     pub(crate) map: watch::Receiver<Arc<PartitionMap>>,
     pub(crate) replies: LastReplies,
+    pub(crate) failed: watch::Receiver<FailedNodes>,
     pub(crate) removals: RemovalRequests,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) peers: Arc<dyn PeerNetwork>,
@@ -261,11 +263,13 @@ impl MembershipManager {
             let me = *id == self.node.0;
             // An unregistered node counts as a fault domain of its own.
             let record = map.nodes.get(&NodeId(*id));
+            let failed_for = self.failed.borrow().failed_for(NodeId(*id), now);
+            let silent = self.replies.silence(*id, since, now).max(failed_for);
             RaftMember {
                 node: NodeId(*id),
                 fault_domain: record.map_or_else(|| format!("node {id}"), |r| r.fault_domain.clone()),
                 votes: voters.contains(id),
-                silent: if me { Duration::ZERO } else { self.replies.silence(*id, since, now) },
+                silent: if me { Duration::ZERO } else { silent },
                 is_current: me || (record.is_some() && replicated(id)),
                 leaves: map.is_leaving(NodeId(*id)),
             }

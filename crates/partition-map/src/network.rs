@@ -1,9 +1,13 @@
 //! Raft's requests to other nodes, over the transport.
 
+use crate::contact::LeaderContact;
 use crate::replies::LastReplies;
 use crate::rollback::{Acknowledgements, DurableMark};
+use crate::transfer::TransferAllowance;
 use crate::types::{LeaderId, Types};
-use crate::wire::{AppendEntries, AppendReply, InstallSnapshot, RaftRequest, RequestVote, VoteReply};
+use crate::wire::{
+    AppendEntries, AppendReply, InstallSnapshot, RaftRequest, RequestVote, VoteReply, encoded_bytes,
+};
 use openraft::EmptyNode;
 use openraft::error::{
     Infallible, InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable,
@@ -25,6 +29,7 @@ pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
     pub(crate) replies: LastReplies,
     pub(crate) acknowledged: Acknowledgements,
+    pub(crate) contact: Arc<LeaderContact>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -35,6 +40,8 @@ impl RaftNetworkFactory<Types> for Network {
             peers: self.peers.clone(),
             replies: self.replies.clone(),
             acknowledged: self.acknowledged.clone(),
+            contact: self.contact.clone(),
+            allowance: TransferAllowance::default(),
             target,
         }
     }
@@ -45,6 +52,8 @@ pub(crate) struct RaftLink {
     peers: Arc<dyn PeerNetwork>,
     replies: LastReplies,
     acknowledged: Acknowledgements,
+    contact: Arc<LeaderContact>,
+    allowance: TransferAllowance,
     target: u64,
 }
 
@@ -58,6 +67,35 @@ impl RaftLink {
             return Err(Unreachable::new(&std::io::Error::other("its log was rolled back")));
         }
         Ok(())
+    }
+
+    /// Sends a leader's request, which carries so many `bytes` of entries or of a snapshot.
+    async fn replicate<R, E>(
+        &mut self,
+        request: R,
+        action: RPCTypes,
+        bytes: u64,
+        deadline: Duration,
+    ) -> Result<R::Reply, RaftCallError<E>>
+    where
+        R: Request<Protocol = RaftRequest>,
+        E: std::error::Error,
+    {
+        let begun = Instant::now();
+        if self.contact.is_silent(begun) {
+            let reason = std::io::Error::other("this node makes way for another leader");
+            return Err(RPCError::Unreachable(Unreachable::new(&reason)));
+        }
+        if bytes == 0 {
+            return self.ask(request, action, deadline).await;
+        }
+        let outcome = self.ask::<R, E>(request, action, deadline + self.allowance.time_for(bytes)).await;
+        match &outcome {
+            Ok(_) => self.allowance.record_reply(bytes, begun.elapsed().saturating_sub(deadline)),
+            Err(RPCError::Timeout(_)) => self.allowance.record_timeout(),
+            Err(_) => {}
+        }
+        outcome
     }
 
     async fn ask<R, E>(
@@ -98,7 +136,9 @@ impl RaftNetwork<Types> for RaftLink {
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
         let before = self.acknowledged.of(node);
         let must_match = before.vote == vote && rpc.prev_log_id <= before.last;
-        let reply = self.ask(AppendEntries(rpc), RPCTypes::AppendEntries, option.hard_ttl()).await?;
+        let bytes = rpc.entries.iter().map(encoded_bytes).sum::<usize>() as u64;
+        let reply =
+            self.replicate(AppendEntries(rpc), RPCTypes::AppendEntries, bytes, option.hard_ttl()).await?;
         match reply {
             AppendReply::Success => self.acknowledged.record(node, DurableMark { vote, last }),
             AppendReply::Conflict if must_match => self.acknowledged.mark_rolled_back(node, vote),
@@ -114,7 +154,10 @@ impl RaftNetwork<Types> for RaftLink {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RaftCallError<InstallSnapshotError>> {
         let (vote, last, done) = (rpc.vote.leader_id, rpc.meta.last_log_id, rpc.done);
-        let reply = self.ask(InstallSnapshot(rpc), RPCTypes::InstallSnapshot, option.hard_ttl()).await?;
+        // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
+        let bytes = rpc.data.len() as u64 + if done { rpc.offset } else { 0 };
+        let reply =
+            self.replicate(InstallSnapshot(rpc), RPCTypes::InstallSnapshot, bytes, option.hard_ttl()).await?;
         self.check_log(vote)?;
         if done && reply.as_ref().is_ok_and(|reply| reply.vote.leader_id == vote) {
             self.acknowledged.record(NodeId(self.target), DurableMark { vote, last });

@@ -1,8 +1,10 @@
 //! Tokio for openraft, with a longer limit on its requests.
 //!
 //! openraft drops a vote's request before the leader's lease would end, which is too soon for a voter with a slow disk.
+//! Its limit on an append is too short for a slow link.
 //! With this runtime, [`crate::network`] decides every request's deadline.
 
+use crate::transfer::LONGEST_TRANSFER;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ impl AsyncRuntime for RaftRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(VOTE_DEADLINE), future)
+        TokioRuntime::timeout(duration.saturating_add(LONGEST_TRANSFER), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -14,12 +14,13 @@ use quorate_model::{CommandError, NodeId};
 use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
     pub(crate) contact: Arc<LeaderContact>,
+    pub(crate) lease: Duration,
     pub(crate) shown: PublishedMap,
 }
 
@@ -39,6 +40,9 @@ impl RequestHandler for RaftService {
         if vote.leader_id.voted_for() != Some(from.0) {
             return Err(RpcError::new("a node leads and campaigns only in its own name"));
         }
+        if !matches!(request, RaftRequest::Vote(_)) && self.contact.ignores(from, Instant::now()) {
+            return Err(RpcError::new("the voters are electing another leader"));
+        }
         match request.into_incoming() {
             IncomingRaft::Append { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
@@ -46,7 +50,10 @@ impl RequestHandler for RaftService {
                 Ok(reply.with(response))
             }
             IncomingRaft::Vote { rpc, reply } => {
-                self.contact.record_vote_request(Instant::now());
+                let wait = self.contact.record_vote_request(from, self.lease, Instant::now());
+                if !wait.is_zero() {
+                    sleep(wait).await;
+                }
                 let response = self.raft.vote(rpc).await.map_err(|e| fault(&e))?;
                 Ok(reply.with(response))
             }
@@ -93,7 +100,7 @@ impl RequestHandler for MapService {
             IncomingMap::ReadIndex { reply } => reply.with(self.read_index().await),
             IncomingMap::WouldVote { last, reply } => {
                 let is_recent = last >= self.store.last();
-                reply.with(Some(self.contact.would_vote(is_recent, self.lease, Instant::now())))
+                reply.with(Some(self.contact.would_vote(from, is_recent, self.lease, Instant::now())))
             }
             IncomingMap::Status { reply } => reply.with(self.raft.is_initialized().await.ok()),
             IncomingMap::LastIncarnation { reply } => {

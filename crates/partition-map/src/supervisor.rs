@@ -7,6 +7,7 @@ use crate::batch::Batcher;
 use crate::bootstrap;
 use crate::contact::{LeaderContact, Leadership, leadership, quorum_timeout};
 use crate::election::{self, Campaign};
+use crate::fitness::FailedNodes;
 use crate::members::{MembershipManager, RemovalRequests};
 use crate::network::Network;
 use crate::rejoin::StartupCheck;
@@ -45,6 +46,7 @@ pub(crate) struct RaftSupervisor {
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) member_changes: watch::Sender<()>,
+    pub(crate) failed: watch::Receiver<FailedNodes>,
     /// Why the store is unusable, if it is.
     pub(crate) fault: watch::Sender<Option<String>>,
 }
@@ -54,6 +56,7 @@ pub(crate) struct RaftSupervisor {
 pub(crate) struct RaftHandles {
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
+    pub(crate) log: LogStore,
     /// Cancelled when the leader has found this node's log rolled back.
     reenter: CancellationToken,
 }
@@ -73,15 +76,16 @@ impl RaftSupervisor {
         log: LogStore,
         machine: MapStateMachine,
     ) -> BoxFuture<'static, Result<(RaftHandles, JoinSet<()>), StartError>> {
-        let RaftSupervisor { config, peers, leadership, member_changes, shown, acknowledged, .. } =
+        let RaftSupervisor { config, peers, leadership, member_changes, shown, acknowledged, failed, .. } =
             self.clone();
         Box::pin(async move {
             let raft_config = Arc::new(config.raft()?);
-            let contact = Arc::new(LeaderContact::new(Instant::now()));
+            let contact = Arc::new(LeaderContact::new(failed.clone(), Instant::now()));
             let (answers, removals) = (LastReplies::new(), RemovalRequests::default());
             let network = Network {
                 peers: peers.clone(),
                 replies: answers.clone(),
+                contact: contact.clone(),
                 acknowledged: acknowledged.clone(),
             };
             let reenter = CancellationToken::new();
@@ -100,8 +104,12 @@ impl RaftSupervisor {
                 acknowledged: acknowledged.clone(),
                 reenter: reenter.clone(),
             };
-            let answering =
-                RaftService { raft: raft.clone(), contact: contact.clone(), shown: shown.clone() };
+            let answering = RaftService {
+                raft: raft.clone(),
+                contact: contact.clone(),
+                lease: config.lease(),
+                shown: shown.clone(),
+            };
             peers.serve_requests(answering);
             peers.serve_requests(service);
             let campaign = Campaign {
@@ -143,6 +151,7 @@ impl RaftSupervisor {
                 incarnation: log.incarnation().unwrap_or_default(),
                 map: shown.map.subscribe(),
                 replies: answers,
+                failed,
                 removals,
                 acknowledged,
                 peers: peers.clone(),
@@ -159,9 +168,9 @@ impl RaftSupervisor {
             );
             tasks.spawn(once(
                 "map.store_cluster_id",
-                store_cluster_id(shown.map.subscribe(), log, peers.clone()),
+                store_cluster_id(shown.map.subscribe(), log.clone(), peers.clone()),
             ));
-            Ok((RaftHandles { metrics: raft.metrics(), raft, reenter }, tasks))
+            Ok((RaftHandles { metrics: raft.metrics(), raft, log, reenter }, tasks))
         })
     }
 
@@ -411,7 +420,7 @@ async fn store_cluster_id(
     }
 }
 
-/// Publishes the leadership and changes of members from Raft's metrics.
+/// Publishes the leadership and changes of members from Raft's metrics, and has a leader make way for a fitter voter.
 async fn observe(
     mut metrics: watch::Receiver<Metrics>,
     contact: Arc<LeaderContact>,
@@ -422,19 +431,36 @@ async fn observe(
 ) {
     let node = config.node;
     let mut membership_entry = None;
+    let mut verdicts = contact.verdict_changes();
+    let mut has_new_metrics = true;
     loop {
         let run = begin_run();
-        let (next, stopped) = {
+        let now = Instant::now();
+        let (next, stopped, should_yield) = {
             let (seen, limit) =
                 (metrics.borrow_and_update(), quorum_timeout(config.lease(), log.commit_time()));
-            contact.record_metrics(&seen, limit, Instant::now());
+            if has_new_metrics || seen.has_changed() {
+                contact.record_metrics(&seen, limit, now);
+            }
             if membership_entry != *seen.membership_config.log_id() {
                 membership_entry = *seen.membership_config.log_id();
                 member_changes.send_replace(());
             }
-            (leadership(&seen, limit), seen.running_state.is_err())
+            let own_fitness = contact.fitness(node);
+            let is_fitter = |id: u64| contact.fitness(NodeId(id)) > own_fitness;
+            let should_yield =
+                seen.state == ServerState::Leader && seen.membership_config.voter_ids().any(is_fitter);
+            (leadership(&seen, limit), seen.running_state.is_err(), should_yield)
         };
-        let next = if stopped { Leadership { term: next.term, ..Leadership::default() } } else { next };
+        if should_yield && contact.fall_silent_if_due(config.lease(), now) {
+            tracing::info!(%node, "this node has a fault or a broken link; it makes way for another leader");
+        }
+        let has_yielded = should_yield && !contact.leads(now);
+        let next = if stopped || has_yielded {
+            Leadership { term: next.term, ..Leadership::default() }
+        } else {
+            next
+        };
         leader.send_if_modified(|current| {
             let changed = *current != next;
             if changed {
@@ -445,9 +471,19 @@ async fn observe(
             changed
         });
         drop(run);
-        if stopped || metrics.changed().await.is_err() {
+        if stopped {
             return;
         }
+        has_new_metrics = tokio::select! {
+            biased;
+            changed = metrics.changed() => match changed {
+                Ok(()) => true,
+                Err(_) => return,
+            },
+            Ok(()) = verdicts.changed() => false,
+            // The metrics stand still while Raft waits for a hung disk.
+            () = sleep(config.heartbeat()), if should_yield => false,
+        };
     }
 }
 

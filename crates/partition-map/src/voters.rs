@@ -18,7 +18,7 @@ pub(crate) struct RaftMember {
     pub(crate) node: NodeId,
     pub(crate) fault_domain: String,
     pub(crate) votes: bool,
-    /// The time since its last reply. Zero for the leader.
+    /// The time since its last reply, or since it last passed its verdict if that is longer. Zero for the leader.
     pub(crate) silent: Duration,
     /// It has nearly all of the log.
     pub(crate) is_current: bool,

@@ -24,6 +24,11 @@ impl PeerProtocol for RaftRequest {
     const SERVICE: Service = Service::Raft;
 }
 
+/// The size of a part of a message, without encoding it.
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(value).unwrap_or_default()
+}
+
 pub(crate) type AppendReply = AppendEntriesResponse<u64>;
 pub(crate) type VoteReply = VoteResponse<u64>;
 /// A mismatch makes the sender restart the transfer.

@@ -2,6 +2,7 @@
 
 use super::schedule::{ElectionTimes, RecentTerms, Schedule};
 use crate::contact::{LeaderContact, disk_wait};
+use crate::fitness::HandoverAttempts;
 use crate::runtime::VOTE_DEADLINE;
 use crate::store::LogStore;
 use crate::types::{Metrics, Raft};
@@ -47,12 +48,16 @@ pub(crate) async fn run(campaign: Campaign) {
     let poll_timeouts = Backoff::new(POLL_TIMEOUT, campaign.schedule.lease.max(POLL_TIMEOUT));
     let mut polls_in_a_row: u32 = 0;
     let mut recent_terms = RecentTerms::default();
+    let mut verdicts = campaign.contact.verdict_changes();
+    let mut handovers = HandoverAttempts::default();
     loop {
         let run = begin_run();
         let now = Instant::now();
         let last_contact = campaign.contact.last_contact();
         // Later contact with the leader cancels a lost connection.
         lost_at = lost_at.filter(|at| *at >= last_contact);
+        let delay = campaign.contact.fitness(campaign.node).election_delay(campaign.schedule.lease);
+        let challenges = campaign.contact.prefers(campaign.node) && handovers.is_due(now);
         let times = {
             let seen = metrics.borrow();
             let factor = recent_terms.factor(seen.current_term, now);
@@ -65,22 +70,29 @@ pub(crate) async fn run(campaign: Campaign) {
                 asked_to_vote: campaign.contact.asked_to_vote(),
                 factor,
                 disk_wait: disk_wait(campaign.store.commit_time()),
+                delay,
+                challenges,
             })
         };
         let wake = times.map_or(now + IDLE_INTERVAL, |times| campaign.schedule.due(times));
         if let Some(times) = times.filter(|_| wake <= now) {
             // Round trips may be slower than the last poll allowed.
             polls_in_a_row = match last_attempt {
-                Some(at) if at > last_contact => polls_in_a_row.saturating_add(1),
+                Some(at) if at > last_contact || challenges => polls_in_a_row.saturating_add(1),
                 _ => 1,
             };
             let poll_timeout = poll_timeouts.delay_after(polls_in_a_row);
-            last_attempt = Some(campaign.attempt(&mut metrics, poll_timeout, times).await);
+            let has_campaigned = campaign.attempt(&mut metrics, poll_timeout, times).await;
+            if has_campaigned && challenges {
+                handovers.record(campaign.schedule.lease, now);
+            }
+            last_attempt = Some(Instant::now());
             continue;
         }
         drop(run);
         tokio::select! {
             () = sleep_until(wake) => {}
+            Ok(()) = verdicts.changed() => {}
             gone = lost.recv() => match gone {
                 Ok(node) if metrics.borrow().current_leader == Some(node.0) => lost_at = Some(Instant::now()),
                 Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
@@ -108,14 +120,13 @@ impl Campaign {
         Some((u32::try_from(rank).ok()?, u32::try_from(voters.len()).ok()?))
     }
 
-    /// Polls the voters and starts an election if a majority agrees. Returns the time at which the attempt
-    /// ended.
+    /// Polls the voters and starts an election if a majority agrees. Returns whether one agreed.
     async fn attempt(
         &self,
         metrics: &mut watch::Receiver<Metrics>,
         poll_timeout: Duration,
         times: ElectionTimes,
-    ) -> Instant {
+    ) -> bool {
         let (leader, term, configs) = {
             let seen = metrics.borrow_and_update();
             (
@@ -124,31 +135,41 @@ impl Campaign {
                 seen.membership_config.membership().get_joint_config().clone(),
             )
         };
-        let activity = || (self.contact.last_contact(), self.contact.asked_to_vote());
+        let activity = || {
+            // A challenged leader goes on sending, which is no news.
+            let is_challenged = times.challenges && self.contact.prefers(self.node);
+            let last_contact = (!is_challenged).then(|| self.contact.last_contact());
+            (last_contact, self.contact.asked_to_vote())
+        };
         let before = activity();
         // An election, possibly of this node, may have begun or ended during the poll.
-        if !self.poll(leader, &configs, poll_timeout, times.factor).await || activity() != before {
-            return Instant::now();
+        if !self.poll(leader, &configs, poll_timeout, times).await || activity() != before {
+            return false;
         }
-        tracing::info!(node = %self.node, former = ?leader, "the map's leader is unreachable; starting an election");
+        let state = if times.challenges { "has a fault or a broken link" } else { "is unreachable" };
+        tracing::info!(node = %self.node, former = ?leader, "the map's leader {state}; starting an election");
         if self.raft.trigger().elect().await.is_ok() {
             let decided = |m: &Metrics| m.current_leader.is_some() && m.current_leader != leader;
             // Storing its own vote tells this node how slow disks are now.
             let _ = timeout(VOTE_DEADLINE, metrics.wait_for(|m| m.current_term > term)).await;
             let times = ElectionTimes { disk_wait: disk_wait(self.store.commit_time()), ..times };
-            let _ = timeout(times.election_time(), metrics.wait_for(decided)).await;
+            // The voters first let a challenged leader's lease run out.
+            let lease = if times.challenges { self.schedule.lease } else { Duration::ZERO };
+            let _ = timeout(lease + times.election_time(), metrics.wait_for(decided)).await;
         }
-        Instant::now()
+        true
     }
 
     /// Whether a majority (of each configuration in force) would vote for this node, and no leader objects.
+    /// A challenged leader cannot object.
     async fn poll(
         &self,
         leader: Option<u64>,
         configs: &[BTreeSet<u64>],
         limit: Duration,
-        factor: u32,
+        times: ElectionTimes,
     ) -> bool {
+        let factor = times.factor;
         let (begun, limit) = (Instant::now(), limit * factor);
         let question = WouldVote { last: self.store.last() };
         let others = configs.iter().flatten().copied().filter(|id| *id != self.node.0);
@@ -161,7 +182,8 @@ impl Campaign {
             })
             .collect();
         let mut willing = BTreeSet::from([self.node.0]);
-        let mut leader_pending = leader.is_some_and(|id| others.contains(&id));
+        let challenged = leader.filter(|_| times.challenges);
+        let mut leader_pending = !times.challenges && leader.is_some_and(|id| others.contains(&id));
         let enough = |willing: &BTreeSet<u64>| {
             configs.iter().all(|config| config.intersection(willing).count() * 2 > config.len())
         };
@@ -173,7 +195,7 @@ impl Campaign {
                 Ok(Some(Poll::Yes)) => {
                     willing.insert(id);
                 }
-                Ok(Some(Poll::Leading)) => return false,
+                Ok(Some(Poll::Leading)) if challenged != Some(id) => return false,
                 _ => {}
             }
         }

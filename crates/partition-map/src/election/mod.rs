@@ -4,6 +4,9 @@
 //!
 //! This is also faster. Timeouts are staggered by rank instead of random, so candidates seldom collide, and
 //! after a broken connection to the leader they start as soon as its lease ends.
+//!
+//! A voter that is [fitter](crate::fitness) than the leader polls although it hears the leader. The leader is disturbed
+//! only if a majority agrees, so one follower's wrong verdict costs nothing but polls.
 
 mod campaign;
 mod schedule;

@@ -64,6 +64,10 @@ pub(crate) struct ElectionTimes {
     pub(crate) factor: u32,
     /// See [`crate::contact::disk_wait`].
     pub(crate) disk_wait: Duration,
+    /// How long fitter candidates go first.
+    pub(crate) delay: Duration,
+    /// This voter is fitter than the leader, so it does not wait for silence.
+    pub(crate) challenges: bool,
 }
 
 impl ElectionTimes {
@@ -87,7 +91,13 @@ impl Schedule {
             now.asked_to_vote.filter(|at| *at > now.last_contact).map(|at| at + now.election_time());
         let pause = (RETRY_PAUSE + LOST_STEP * now.rank) * now.factor;
         let retry = now.last_attempt.max(others_end).map(|ended| ended + pause);
-        retry.into_iter().fold(now.last_contact + silence, Instant::max)
+        let after_silence = retry.into_iter().fold(now.last_contact + silence + now.delay, Instant::max);
+        if !now.challenges {
+            return after_silence;
+        }
+        let busy_until = now.last_attempt.max(now.asked_to_vote);
+        let challenge = busy_until.map_or(now.last_contact, |at| at + now.election_time() + pause);
+        challenge.min(after_silence)
     }
 }
 
@@ -110,6 +120,8 @@ mod tests {
             asked_to_vote,
             factor: 1,
             disk_wait,
+            delay: Duration::ZERO,
+            challenges: false,
         }
     }
 
@@ -123,6 +135,16 @@ mod tests {
         let lost = ElectionTimes { leader_lost: true, ..base };
         assert_eq!(schedule.due(lost) - last_contact, ms(260));
         assert_eq!(schedule.due(ElectionTimes { rank: 1, ..lost }) - last_contact, ms(300));
+    }
+
+    #[test]
+    fn verdicts_make_a_candidate_earlier_or_later() {
+        let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
+        let start = Instant::now();
+        assert_eq!(schedule.due(ElectionTimes { delay: ms(2000), ..calm(start) }) - start, ms(2260));
+        let fitter = ElectionTimes { challenges: true, ..calm(start) };
+        assert_eq!(schedule.due(fitter), start);
+        assert_eq!(schedule.due(ElectionTimes { last_attempt: Some(start), ..fitter }) - start, ms(200));
     }
 
     #[test]

@@ -16,8 +16,8 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The most bytes replicated in one request. A single entry may exceed it.
-const READ_BYTES: usize = 4 * 1024 * 1024;
+/// The most bytes replicated in one request, behind which all other calls to that node wait. A single entry may exceed it.
+const READ_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
 pub(crate) struct LogStore {
@@ -49,6 +49,10 @@ impl LogStore {
 
     pub(crate) fn commit_time(&self) -> std::time::Duration {
         self.writer.commit_time()
+    }
+
+    pub(crate) fn flush_wait(&self) -> std::time::Duration {
+        self.writer.flush_wait()
     }
 
     pub(crate) fn incarnation(&self) -> Option<u64> {

@@ -14,6 +14,7 @@ mod contents;
 mod damage;
 mod disk;
 mod error;
+mod flush_times;
 mod log;
 mod machine;
 mod memory;

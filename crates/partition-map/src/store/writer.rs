@@ -5,6 +5,7 @@ use super::contents::DiskWrite;
 use super::damage;
 use super::disk::MapFile;
 use super::error::DiskError;
+use super::flush_times::FlushTimes;
 use super::memory::MemoryDisk;
 use crate::types::{LogId, Types};
 use openraft::storage::LogFlushed;
@@ -39,7 +40,7 @@ pub(crate) struct StoreWriter {
     jobs: mpsc::Sender<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
     failure: watch::Sender<Option<String>>,
-    commit_time: Arc<Mutex<Duration>>,
+    flush_times: Arc<Mutex<FlushTimes>>,
 }
 
 impl StoreWriter {
@@ -61,20 +62,24 @@ impl StoreWriter {
 
     fn new() -> (StoreWriter, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUE_JOBS);
-        let (committed, failure, commit_time) = Default::default();
-        (StoreWriter { jobs, committed, failure, commit_time }, queue)
+        let (committed, failure, flush_times) = Default::default();
+        (StoreWriter { jobs, committed, failure, flush_times }, queue)
     }
 
     /// The task holds no sender, so it ends with the last writer.
     fn run(&self, disk: Medium, queue: mpsc::Receiver<Job>) -> TaskFuture {
         let writing =
-            run(disk, queue, self.committed.clone(), self.failure.clone(), self.commit_time.clone());
+            run(disk, queue, self.committed.clone(), self.failure.clone(), self.flush_times.clone());
         Task::new("map.write_log").woken_by("write").critical_until_done(writing)
     }
 
     /// How long the latest transactions took. A slow one counts half as much after each further one.
     pub(crate) fn commit_time(&self) -> Duration {
-        *self.commit_time.lock()
+        self.flush_times.lock().fading_peak
+    }
+
+    pub(crate) fn flush_wait(&self) -> Duration {
+        self.flush_times.lock().wait(Instant::now())
     }
 
     /// Queues the entries. Raft is notified when they are durable.
@@ -164,7 +169,7 @@ async fn run(
     mut queue: mpsc::Receiver<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
     failure: watch::Sender<Option<String>>,
-    commit_time: Arc<Mutex<Duration>>,
+    flush_times: Arc<Mutex<FlushTimes>>,
 ) {
     let mut failed: Option<String> = None;
     while let Some(first) = queue.recv().await {
@@ -176,7 +181,7 @@ async fn run(
         }
         let latest = committed.lock().take().map(DiskWrite::Committed);
         let changes = jobs.iter().filter_map(|job| job.change.as_ref()).chain(latest.as_ref());
-        let began = Instant::now();
+        flush_times.lock().begin(Instant::now());
         if failed.is_none()
             && let Err(error) = disk.commit(changes).await
         {
@@ -184,8 +189,7 @@ async fn run(
             failed = Some(error.to_string());
             failure.send_replace(failed.clone());
         }
-        let before = *commit_time.lock();
-        *commit_time.lock() = began.elapsed().max(before / 2);
+        flush_times.lock().end(Instant::now());
         let mut closing = None;
         for job in jobs {
             match job.done {

@@ -71,6 +71,11 @@ impl Cluster {
         Cluster { in_memory: true, ..self }
     }
 
+    pub(super) fn with_disk(mut self, node: NodeId, disk: MemoryDisk) -> Cluster {
+        self.disks.insert(node, disk);
+        self
+    }
+
     pub(super) fn led_by(self, node: NodeId) -> Cluster {
         self.links().candidate = Some(node);
         self

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId};
 use quorate_transport::{CallError, Handler, PeerNetwork, Peers, RpcError, Service, decode};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -20,6 +20,8 @@ pub(super) struct Links {
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     /// Added to the round trip of every poll.
     pub(super) poll_delay: Option<Duration>,
+    /// The rate at which calls reach a node.
+    pub(super) bytes_per_ms: BTreeMap<NodeId, u64>,
     /// Nodes that have polled for an election.
     pub(super) polled: BTreeSet<NodeId>,
     /// Nodes that have asked to be removed from the group.
@@ -71,7 +73,9 @@ impl PeerNetwork for FilteredPeers {
         }
         let is_poll = service == Service::Map && matches!(decode(&body), Ok(MapRequest::WouldVote { .. }));
         let delay = self.links.lock().poll_delay.filter(|_| is_poll);
-        if let Some(delay) = delay {
+        let rate = self.links.lock().bytes_per_ms.get(&to).copied();
+        let sending = rate.map(|rate| Duration::from_millis(body.len() as u64 / rate));
+        if let Some(delay) = delay.or(sending) {
             tokio::time::sleep(delay.min(limit)).await;
             if delay >= limit {
                 return Err(CallError::Timeout(limit));

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disks;
+mod half_working;
 mod links;
 mod process;
 mod recorded;

@@ -16,7 +16,7 @@ fn record(node: NodeId) -> NodeRecord {
 }
 
 /// A cluster whose nodes have registered, as daemons do.
-async fn registered(count: u64, replace_after: Duration) -> Cluster {
+pub(super) async fn registered(count: u64, replace_after: Duration) -> Cluster {
     register(Cluster::prepare(count).await, count, replace_after).await
 }
 

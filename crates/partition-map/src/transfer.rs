@@ -1,0 +1,56 @@
+//! How much longer than a heartbeat a request with entries, or with a part of a snapshot, may take. Pure.
+//!
+//! openraft repeats a request that timed out, unchanged. With a fixed deadline a follower on a slow link would never
+//! catch up, and the repetitions would fill its link.
+
+use std::time::Duration;
+
+/// The rate that a first attempt allows for, about 1 Mbit/s.
+const BYTES_PER_MS: u64 = 125;
+/// The unit of the allowance for a long round trip, as behind a full queue.
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+const MAX_DOUBLINGS: u32 = 4;
+pub(crate) const LONGEST_TRANSFER: Duration = Duration::from_secs(600);
+
+/// The allowance for one follower.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TransferAllowance {
+    doublings: u32,
+}
+
+impl TransferAllowance {
+    pub(crate) fn time_for(self, bytes: u64) -> Duration {
+        let factor: u32 = 1 << self.doublings;
+        let sending = Duration::from_millis(bytes / BYTES_PER_MS);
+        (sending * factor + ROUND_TRIP * (factor - 1)).min(LONGEST_TRANSFER)
+    }
+
+    pub(crate) fn record_timeout(&mut self) {
+        self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
+    }
+
+    /// `excess` is the time that the reply took beyond a heartbeat's deadline.
+    pub(crate) fn record_reply(&mut self, bytes: u64, excess: Duration) {
+        if excess <= TransferAllowance::default().time_for(bytes) {
+            self.doublings = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_allowance_grows_with_timeouts_and_stays_while_it_is_needed() {
+        let bytes = 125_000;
+        let mut allowance = TransferAllowance::default();
+        assert_eq!(allowance.time_for(bytes), Duration::from_secs(1));
+        (0..100).for_each(|_| allowance.record_timeout());
+        allowance.record_reply(bytes, Duration::from_secs(9));
+        assert_eq!(allowance.time_for(bytes), Duration::from_millis(17_500));
+        assert_eq!(allowance.time_for(1 << 40), LONGEST_TRANSFER);
+        allowance.record_reply(bytes, Duration::ZERO);
+        assert_eq!(allowance.time_for(bytes), Duration::from_secs(1));
+    }
+}
