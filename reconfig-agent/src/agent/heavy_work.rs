@@ -11,6 +11,7 @@ use quorate_tasks::{NextRun, Task, TaskFuture, WorkKind, WorkLimits, WorkQueue, 
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -88,6 +89,10 @@ async fn report_progress(replica: &LocalReplica) -> Infallible {
         let has_worked = timeout(STEP_SAMPLE_INTERVAL, instance.until_working()).await.is_ok();
         if has_worked || sample() != before {
             quorate_tasks::progress();
+            // Starts that keep failing must still reach their time limits.
+            if replica.failed_starts.load(Ordering::Relaxed) == 0 {
+                replica.state().progress_at = Some(Instant::now());
+            }
         }
     }
 }

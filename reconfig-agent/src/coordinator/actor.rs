@@ -9,6 +9,7 @@ use super::agenda::Agenda;
 use super::election_pacing::ElectionPacing;
 use super::failpoint;
 use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
+use super::move_pacing::MovePacing;
 use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
 use super::report_book::ReportBook;
@@ -22,8 +23,8 @@ use quorate_clock::unix_ms;
 use quorate_model::settings::REBUILDS_PER_NODE;
 use quorate_model::sleep::{SLEEP_DUE, WakeCause};
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, NodeVerdicts, OperationId,
-    OperationStep, PartitionMap, Phase, ReplicaReport,
+    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeFault, NodeId, NodeVerdicts,
+    OperationId, OperationStep, PartitionMap, Phase, ReplicaReport,
 };
 use quorate_tasks::{begin_run, spawn_once};
 use quorate_transport::PeerNetwork;
@@ -53,6 +54,7 @@ pub(super) struct Actor {
     /// The map's term in which this node last led.
     led_in: Option<u64>,
     elections: ElectionPacing,
+    moves: MovePacing,
     wakes: WakePacing,
     nodes: NodeMonitor,
     reports: ReportBook,
@@ -106,6 +108,7 @@ impl Actor {
             leading_since_ms: None,
             led_in: None,
             elections: ElectionPacing::default(),
+            moves: MovePacing::default(),
             wakes: WakePacing::default(),
             reports: ReportBook::default(),
             agenda: Agenda::default(),
@@ -155,7 +158,8 @@ impl Actor {
                 () = tokio::time::sleep(rest) => None,
             };
             let _run = begin_run();
-            self.nodes.verdicts = verdicts.borrow().clone();
+            let latest = verdicts.borrow().clone();
+            self.follow_verdicts(latest);
             if let Some(event) = event {
                 self.handle(event);
                 // Only the events that wait now: a steady stream of reports must not put the decisions off.
@@ -267,6 +271,32 @@ impl Actor {
         self.seen_down = down;
     }
 
+    /// Puts the databases of the nodes whose verdicts have changed on the agenda.
+    fn follow_verdicts(&mut self, verdicts: Arc<NodeVerdicts>) {
+        let before = std::mem::replace(&mut self.nodes.verdicts, verdicts.clone());
+        if before.faults == verdicts.faults {
+            return;
+        }
+        let map = self.watch.borrow().clone();
+        let now_ms = self.now_ms();
+        let faulty: BTreeSet<NodeId> = verdicts.faults.keys().copied().collect();
+        if self.leading_since_ms.is_some() {
+            for node in faulty.symmetric_difference(&self.reports.faulty_nodes) {
+                self.agenda.note(map.databases.on_node(*node).map(|database| database.id));
+            }
+        }
+        // A replica would otherwise be replaced at the end of a long fault, just before it catches up.
+        for (node, fault) in before.faults.iter().filter(|(node, _)| !faulty.contains(*node)) {
+            self.reports.restart_timers(&map, *node, now_ms);
+            if let NodeFault::Cut { peer } = fault {
+                self.reports.restart_timers(&map, *peer, now_ms);
+                self.nodes.restart_timer(*node, now_ms);
+                self.nodes.restart_timer(*peer, now_ms);
+            }
+        }
+        self.reports.faulty_nodes = faulty;
+    }
+
     /// A new leader starts from the map alone.
     fn follow_leadership(&mut self) {
         let Leader { is_me: leads, term, .. } = *self.leader.borrow();
@@ -343,6 +373,8 @@ impl Actor {
                 claims: &self.claims,
                 troubles: troubles.clone(),
             };
+            progress.rests_until_ms = self.moves.rests_until_ms(id);
+            decide::note_excuse(&view, database, progress);
             let acts = decide::next(&view, database, progress);
             let urgency = decide::urgency(&view, database);
             self.agenda.rate(id, urgency);

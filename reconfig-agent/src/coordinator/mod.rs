@@ -9,6 +9,7 @@ mod agenda;
 mod election_pacing;
 pub mod failpoint;
 mod inbox;
+mod move_pacing;
 mod nodes;
 mod refusals;
 mod report_book;

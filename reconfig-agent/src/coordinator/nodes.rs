@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 
 /// A suspect that answers a call in this time is not down.
 const CHECK_DEADLINE: Duration = Duration::from_millis(120);
+/// A call gets this much longer while most nodes are slow. A daemon that has ended still refuses it at once.
+const OVERLOAD_DELAY: Duration = Duration::from_secs(3);
 /// For a new leader that calls all nodes of a large cluster at once, most of them for the first time.
 const ROLL_CALL_DEADLINE: Duration = Duration::from_secs(2);
 /// Up to this size every node checks suspects, so that a new leader knows who is down.
@@ -68,8 +70,12 @@ impl NodeMonitor {
         let nodes = peers.nodes();
         let connecting = if nodes.len() > SMALL_CLUSTER { ROLL_CALL_DEADLINE } else { self.check_deadline };
         for node in nodes.into_iter().filter(|node| *node != me) {
-            ping(node, (me, None), self.suspect_after + connecting, peers, inbox);
+            ping(node, (me, None), self.suspect_after + connecting + self.overload_delay(), peers, inbox);
         }
+    }
+
+    fn overload_delay(&self) -> Duration {
+        if self.verdicts.is_overloaded { OVERLOAD_DELAY } else { Duration::ZERO }
     }
 
     /// Pings a suspect, unless a ping is in flight.
@@ -81,10 +87,11 @@ impl NodeMonitor {
         peers: &Arc<dyn PeerNetwork>,
         inbox: &mpsc::Sender<CoordinatorEvent>,
     ) {
+        let deadline = self.check_deadline + self.overload_delay();
         match &mut self.unchecked {
             Some(suspects) => _ = suspects.insert(node, (reporter, silent_ms)),
             None if self.checking.insert(node) => {
-                ping(node, (reporter, Some(silent_ms)), self.check_deadline, peers, inbox);
+                ping(node, (reporter, Some(silent_ms)), deadline, peers, inbox);
             }
             None => {}
         }
@@ -170,10 +177,15 @@ impl NodeMonitor {
         });
     }
 
-    /// The node has sent a report.
+    /// Counts a node that is down as down only from now on.
+    pub fn restart_timer(&mut self, node: NodeId, now_ms: u64) {
+        self.down.entry(node).and_modify(|down| down.since_ms = now_ms);
+    }
+
+    /// The node has sent a report. One that fails its verdict must also answer a call.
     pub fn mark_up(&mut self, node: NodeId) {
         self.unreported_ms.remove(&node);
-        if self.down.remove(&node).is_some() {
+        if self.verdicts.fault(node).is_none() && self.down.remove(&node).is_some() {
             tracing::info!(%node, "the node is back");
         }
     }
@@ -213,6 +225,19 @@ fn ping(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_model::{LinkFault, NodeFault};
+
+    #[test]
+    fn a_report_does_not_bring_a_faulty_node_back() {
+        let node = NodeId(2);
+        let mut monitor = NodeMonitor::new(&Timers::default());
+        Arc::make_mut(&mut monitor.verdicts).faults.insert(node, NodeFault::Inbound(LinkFault::NoAnswer));
+        monitor.checked(node, NodeId(1), 300, false, 1);
+        monitor.mark_up(node);
+        assert!(monitor.down.contains_key(&node));
+        monitor.checked(node, NodeId(1), 300, true, 2);
+        assert!(monitor.down.is_empty());
+    }
 
     #[test]
     fn a_node_is_overdue_until_it_reports_again() {

@@ -5,7 +5,7 @@ use crate::pacing::is_news;
 use quorate_model::{
     Database, DatabaseId, GateReport, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
 /// Placement avoids a node for this long after a replica failed there.
@@ -15,6 +15,8 @@ const FORGET_EVERY_MS: u64 = 60_000;
 #[derive(Default)]
 pub struct ReportBook {
     pub latest: BTreeMap<ReplicaId, LastReport>,
+    /// The nodes that fail their verdicts. Their replicas count as unhealthy.
+    pub faulty_nodes: BTreeSet<NodeId>,
     /// The replicas that the map places on a node, for the nodes that have reported.
     placed: BTreeMap<NodeId, Vec<(ReplicaId, DatabaseId)>>,
     forgot_ms: u64,
@@ -67,7 +69,7 @@ impl ReportBook {
         };
         // No decision reads the paths, and keeping them costs more than all the rest.
         let report = ReplicaReport { data_directory: String::new(), socket: String::new(), ..report };
-        let is_well = report.run == RunState::Running;
+        let is_well = report.run == RunState::Running && !self.faulty_nodes.contains(&report.node);
         let open_term = match report.gate {
             GateReport::Open(term) => Some(term),
             _ => None,
@@ -100,6 +102,17 @@ impl ReportBook {
             last_open_term: open_term.or(known.last_open_term),
         };
         differs
+    }
+
+    /// Counts the node's unhealthy replicas as unhealthy only from now on.
+    pub fn restart_timers(&mut self, map: &PartitionMap, node: NodeId, now_ms: u64) {
+        for replica in map.databases.on_node(node).flat_map(|database| database.replicas_on(node)) {
+            if let Some(since_ms) =
+                self.latest.get_mut(&replica).and_then(|last| last.unhealthy_since_ms.as_mut())
+            {
+                *since_ms = now_ms;
+            }
+        }
     }
 
     /// Forgets the replicas that were dropped long ago.

@@ -48,7 +48,7 @@ pub(super) fn possible_node(
     let taken: Vec<_> = kept.iter().filter_map(domain).collect();
     let outside = view.map.nodes.values().filter(|record| !taken.contains(&&record.fault_domain));
     outside.map(|record| record.id).find(|node| {
-        !view.down.contains_key(node)
+        view.is_usable(*node)
             && !view.map.is_leaving(*node)
             && database.replicas_on(*node).next().is_none()
             && view.map.missing_on(database.id, *node).is_none()

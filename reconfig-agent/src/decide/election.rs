@@ -82,6 +82,33 @@ pub fn choose_primary(ballot: &ElectionInput<'_>) -> ElectionResult {
     ElectionResult::Elected(configuration(ballot, &positions, winner))
 }
 
+/// The election as it would be if the replies of `left_out` had not arrived yet, so the others must cover by
+/// themselves (safety:fence-covers-all). `None` if they do not, or if their winner would have only placeholders.
+pub(super) fn choose_without(
+    ballot: &ElectionInput<'_>,
+    left_out: &BTreeSet<ReplicaId>,
+) -> Option<Configuration> {
+    let mut fences = ballot.fences.clone();
+    fences.retain(|replica, _| !left_out.contains(replica));
+    let awaited = BTreeSet::new();
+    let others = ElectionInput { fences: &fences, awaited: &awaited, ..*ballot };
+    let ElectionResult::Elected(elected) = choose_primary(&others) else { return None };
+    let best = fences.get(&elected.primary)?.position?;
+    let can_commit = elected.voters.iter().any(|voter| can_vote(&others, *voter, &best));
+    can_commit.then_some(elected)
+}
+
+/// Whether a replica has replied as a standby that holds a prefix of the winner's WAL.
+fn can_vote(ballot: &ElectionInput<'_>, replica: ReplicaId, best: &Position) -> bool {
+    let database = ballot.database;
+    let standby = ballot.fences.get(&replica).filter(|fenced| fenced.role == InstanceRole::Standby);
+    let position = standby.and_then(|fenced| fenced.position);
+    database.replicas.contains_key(&replica)
+        && !database.is_barred(replica)
+        && !ballot.divergent.contains(&replica)
+        && position.is_some_and(|position| follows(database, &position, best))
+}
+
 fn is_primary(fences: &BTreeMap<ReplicaId, Fenced>, replica: ReplicaId) -> bool {
     fences.get(&replica).is_some_and(|f| f.role == InstanceRole::Primary)
 }
@@ -95,13 +122,7 @@ fn configuration(
 ) -> Configuration {
     let database = ballot.database;
     let best = positions[&winner];
-    let fit = |r: &ReplicaId| {
-        *r != winner
-            && database.replicas.contains_key(r)
-            && !ballot.divergent.contains(r)
-            && ballot.fences[r].role == InstanceRole::Standby
-            && positions.get(r).is_some_and(|p| follows(database, p, &best))
-    };
+    let fit = |r: &ReplicaId| *r != winner && can_vote(ballot, *r, &best);
     let members = database.members();
     let mut voters: BTreeSet<ReplicaId> =
         positions.keys().filter(|r| members.contains(r)).copied().filter(fit).collect();

@@ -3,10 +3,12 @@
 
 mod summary;
 
-use super::election::{ElectionInput, ElectionResult, choose_primary};
+use super::election::{ElectionInput, ElectionResult, choose_primary, choose_without};
+use super::eviction;
 use super::order::Fenced;
 use quorate_model::{
-    Database, InstanceRole, NodeId, PartitionMap, Position, ReplicaId, ReplicaReport, RunState,
+    Database, InstanceRole, NodeId, NodeVerdicts, PartitionMap, Phase, Position, ReplicaId, ReplicaReport,
+    RunState, SettingOwner,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +54,13 @@ impl FailoverQuery<'_> {
         report.position.filter(|_| !self.database.is_barred(replica))
     }
 
-    /// The winner of an election with these positions, or `None` if they do not cover.
-    fn elected(&self, answering: &BTreeMap<ReplicaId, Position>) -> Option<ReplicaId> {
+    /// The winner of an election with these positions, or `None` if they do not cover. The flag says whether it could
+    /// commit with sound replicas alone.
+    fn elected(
+        &self,
+        answering: &BTreeMap<ReplicaId, Position>,
+        verdicts: &NodeVerdicts,
+    ) -> Option<(ReplicaId, bool)> {
         let report_of = |replica: &ReplicaId| self.reports.get(replica);
         let fences = answering
             .iter()
@@ -65,15 +72,19 @@ impl FailoverQuery<'_> {
             })
             .collect();
         let is_divergent = |r: &&ReplicaId| report_of(r).is_some_and(|r| r.run == RunState::Divergent);
-        let outcome = choose_primary(&ElectionInput {
+        let ballot = ElectionInput {
             database: self.database,
             fences: &fences,
             awaited: &BTreeSet::new(),
             divergent: &answering.keys().filter(is_divergent).copied().collect(),
-            preferred: self.unimpaired(),
-        });
-        match outcome {
-            ElectionResult::Elected(configuration) => Some(configuration.primary),
+            preferred: self.unimpaired(verdicts),
+        };
+        let left_out = eviction::left_out(self.map, verdicts, self.database);
+        if let Some(configuration) = choose_without(&ballot, &left_out) {
+            return Some((configuration.primary, true));
+        }
+        match choose_primary(&ballot) {
+            ElectionResult::Elected(configuration) => Some((configuration.primary, false)),
             ElectionResult::Wait | ElectionResult::Uncovered { .. } => None,
         }
     }
@@ -85,11 +96,37 @@ impl FailoverQuery<'_> {
         }
     }
 
-    /// As in an election: if a voter is impaired, a healthy one wins a tie.
-    fn unimpaired(&self) -> Option<ReplicaId> {
+    fn is_on_faulty_node(&self, replica: ReplicaId, verdicts: &NodeVerdicts) -> bool {
+        self.database.node_of(replica).and_then(|node| verdicts.fault(node)).is_some()
+    }
+
+    /// As in an election: if a voter is impaired or on a faulty node, a healthy one wins a tie.
+    fn unimpaired(&self, verdicts: &NodeVerdicts) -> Option<ReplicaId> {
         let voters = &self.database.current.voters;
-        voters.iter().find_map(|r| self.impairment(*r))?;
-        voters.iter().copied().find(|r| self.reports.get(r).is_some_and(ReplicaReport::is_healthy))
+        voters.iter().find(|r| self.impairment(**r).is_some() || self.is_on_faulty_node(**r, verdicts))?;
+        let mut sound = voters.iter().copied().filter(|r| !self.is_on_faulty_node(*r, verdicts));
+        sound.find(|r| self.reports.get(r).is_some_and(ReplicaReport::is_healthy))
+    }
+
+    /// What is wrong with a primary that answers, and what follows from that.
+    fn describe_trouble(&self, verdicts: &NodeVerdicts, can_others_commit: bool) -> Option<String> {
+        let primary =
+            self.healthy_primary().filter(|_| matches!(self.database.phase, Phase::Stable | Phase::Joint))?;
+        let is_faulty = self.is_on_faulty_node(primary, verdicts);
+        if !is_faulty && !self.reports.get(&primary)?.details.is_stalled {
+            return None;
+        }
+        let trouble = if is_faulty { "is on a faulty node" } else { "makes no progress" };
+        let outcome = if self.map.is_failover_suspended(SettingOwner::Database(self.database)) {
+            "but failover is suspended"
+        } else if !is_faulty && verdicts.is_overloaded {
+            "but stays, because most nodes are slow"
+        } else if can_others_commit {
+            "and is due to move once a secondary is fit to take over"
+        } else {
+            "but the other replicas could not commit without it"
+        };
+        Some(format!("{trouble}, {outcome}"))
     }
 
     fn name(&self, replica: ReplicaId) -> String {
@@ -110,7 +147,12 @@ impl FailoverQuery<'_> {
     }
 }
 
+/// Like [`explain_with_verdicts`], for a cluster without faulty nodes.
 pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
+    explain_with_verdicts(question, &NodeVerdicts::new())
+}
+
+pub fn explain_with_verdicts(question: &FailoverQuery<'_>, verdicts: &NodeVerdicts) -> Explanation {
     let database = question.database;
     if database.is_asleep() {
         let (name, primary) = (question.map.full_name(database), question.name(database.current.primary));
@@ -134,14 +176,23 @@ pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
     };
     let fenced: BTreeSet<ReplicaId> = answering.keys().copied().filter(|r| !is_restored(r)).collect();
     let covers = database.is_covered_by(&fenced);
-    let best = question.elected(&answering).map(|replica| (replica, answering[&replica]));
+    let elected = question.elected(&answering, verdicts);
+    let best = elected.map(|(replica, _)| (replica, answering[&replica]));
+    let can_others_commit = elected.is_some_and(|(_, can_commit)| can_commit);
+    let trouble = question.describe_trouble(verdicts, can_others_commit);
+    let left_out = eviction::left_out(question.map, verdicts, database);
     let covers_of = minimal_covers(database);
     let missing = database.missing_for_cover(&fenced);
     let rows = database
         .replicas
         .iter()
         .map(|(id, replica)| {
-            let why = why(question, *id, primary, covers, best, &missing);
+            let is_left_out = can_others_commit && left_out.contains(id) && answering.contains_key(id);
+            let why = match &trouble {
+                Some(trouble) if primary == Some(*id) => Ok(format!("it is the primary; it {trouble}")),
+                _ if is_left_out => Err("it has stalled or its node is faulty, so it is left out".to_owned()),
+                _ => why(question, *id, primary, covers, best, &missing),
+            };
             let mismatch = question.map.collation_mismatch(database, replica.node);
             let mismatch = mismatch.map(|mismatch| format!("; {mismatch}")).unwrap_or_default();
             FailoverRow {
@@ -158,7 +209,7 @@ pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
         })
         .collect();
     Explanation {
-        summary: summary::summarise(question, primary, covers, best.map(|(r, _)| r), &missing),
+        summary: summary::summarise(question, primary, covers, best.map(|(r, _)| r), &missing, trouble),
         rows,
     }
 }

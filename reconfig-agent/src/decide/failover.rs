@@ -6,7 +6,7 @@ use super::loss::{is_divergent, is_down};
 use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
 use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{election, operations, ownership, placeholders, recovery, switchover};
+use super::{election, eviction, operations, ownership, placeholders, recovery, switchover};
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, NodeId, Phase, ReplicaId, RunState,
     SettingOwner, position,
@@ -55,7 +55,7 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         divergent: &divergent,
         preferred,
     };
-    let outcome = match election::choose_primary(&ballot) {
+    let outcome = match choose(view, progress, &ballot) {
         ElectionResult::Elected(current)
             if placeholders::are_given_up(view, database, progress, &current) =>
         {
@@ -98,6 +98,32 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     acts
 }
 
+/// Elects without a stalled primary and without faulty nodes, unless the other replicas turn out not to suffice.
+fn choose(view: &ClusterView<'_>, progress: &TermProgress, ballot: &ElectionInput<'_>) -> ElectionResult {
+    let database = ballot.database;
+    let left_out = eviction::left_out(view.map, view.verdicts, database);
+    if left_out.is_empty() {
+        return election::choose_primary(ballot);
+    }
+    if let Some(elected) = election::choose_without(ballot, &left_out) {
+        let is_complete = ballot.awaited.is_subset(&left_out);
+        return if is_complete { ElectionResult::Elected(elected) } else { ElectionResult::Wait };
+    }
+    let may_yet_reply = |replica: ReplicaId| {
+        !left_out.contains(&replica)
+            && !is_down(view, database, replica)
+            && ballot.fences.get(&replica).is_none_or(|fenced| fenced.position.is_none())
+            && view.report(replica).is_none_or(|report| report.run.is_responsive())
+    };
+    let is_early = view.now_ms < progress.entered_ms + view.timers.report_stale;
+    match election::choose_primary(ballot) {
+        ElectionResult::Elected(_) if is_early && database.copies().any(may_yet_reply) => {
+            ElectionResult::Wait
+        }
+        outcome => outcome,
+    }
+}
+
 /// Whether the primary has stopped in order, for a switch to the other region.
 fn has_stopped_for_region(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
     view.map.is_draining(database)
@@ -126,12 +152,14 @@ fn waits_for_incumbent(view: &ClusterView<'_>, database: &Database, progress: &T
         && view.map.is_failover_suspended(SettingOwner::Database(database))
 }
 
-/// If a voter is impaired, damaged, lags or lacks the logical slots, returns the best other one to prefer in a tie.
+/// If a voter is impaired, damaged, on a faulty node, lags or lacks the logical slots, returns the best other one to
+/// prefer in a tie.
 fn unimpaired(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
     let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
     let voters = &database.current.voters;
     voters.iter().find(|r| {
         is_impaired(r)
+            || view.node_fault(database, **r).is_some()
             || view.replay_lag_ms(**r) > 0
             || view.map.is_damaged(database, **r)
             || view.lacks_anchor(**r)
@@ -152,8 +180,8 @@ fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> 
 /// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
 /// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
 ///
-/// That longest wait does not count a start's time in the work queue, except for a secondary that commits do not need:
-/// clients would wait for nothing, and it joins when it runs.
+/// That longest wait does not count the time in which a start is queued or advances, except for a secondary that
+/// commits do not need: clients would wait for nothing, and it joins when it runs.
 pub(super) fn awaited(
     view: &ClusterView<'_>,
     database: &Database,
@@ -188,9 +216,15 @@ pub(super) fn awaited(
                 Some(RunState::Starting | RunState::Running | RunState::Impaired(_)) | None
             );
             let is_spare = *r != incumbent && !is_leaving_region && others >= database.current.k as usize;
-            let has_start_pending = view.report(*r).is_some_and(|report| report.run == RunState::Starting);
+            // A replica that has just started still needs a moment to tell its position.
             let waited_for_start =
-                if has_start_pending && !is_spare { waited.min(view.since_progress([*r])) } else { waited };
+                if starting && !is_spare { waited.min(view.since_progress([*r])) } else { waited };
+            let may_be_slow = *r == incumbent
+                && trigger.is_none_or(|t| !t.switchover)
+                && view.report(*r).is_none_or(|report| report.run.is_responsive());
+            if may_be_slow && waited < view.overload_patience() {
+                return true;
+            }
             if trigger.is_some_and(|t| t.restart) && members.contains(r) && starting {
                 return waited_for_start < view.timers.restart_patience;
             }
@@ -217,6 +251,10 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     let restart = |reason: String| vec![Decision::Elect(Trigger::new(reason, view.me, candidate))];
     if let Some(down) = database.node_of(candidate).and_then(|n| view.down.get(&n)) {
         return restart(format!("the candidate's node was silent for {} ms", down.silent_ms));
+    }
+    let is_late = !progress.opened && view.now_ms >= progress.entered_ms + view.timers.report_stale;
+    if is_late && let Some(act) = eviction::next_step(view, database, progress) {
+        return vec![act];
     }
     let Some(promoted) = &progress.promoted else {
         let failures = progress.failures_of(OrderKind::Promote, candidate);
@@ -272,6 +310,10 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         })
         .collect();
     if !progress.passed_barrier_of(database.epoch) {
+        let is_out = |voter| view.node_fault(database, voter).is_some();
+        if let Some(act) = eviction::replace_voters(view, database, progress, is_out) {
+            return vec![act];
+        }
         acts.extend(order(view, database, progress, candidate, barrier(database)));
         acts.extend(placeholders::replace(view, database, progress));
         return acts;
@@ -361,6 +403,9 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     }
     if progress.retired {
         return elect(ElectionCause::Retired.encode().to_owned());
+    }
+    if eviction::is_stop_overdue(view, database, progress) {
+        return elect("switchover; the old primary's node is faulty".to_owned());
     }
     if let Some(failure) = progress.failures.get(&(OrderKind::Retire, from)) {
         let why = if failure.last.is_still_open() {

@@ -1,8 +1,11 @@
 //! Classifies unavailable replicas, from briefly down to beyond repair.
 
-use super::rewind;
 use super::view::{ClusterView, ReplicaHealth};
+use super::{allocation, rewind};
 use quorate_model::{Database, ReplicaId, ReplicaState, RunState};
+
+/// A stored mark counts once this coordinator has itself seen the loss for this fraction of `replace_after`.
+const WITNESSED_DIVISOR: u64 = 5;
 
 pub(super) fn is_down(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
@@ -18,8 +21,10 @@ pub(super) fn has_failed(view: &ClusterView<'_>, replica: ReplicaId) -> bool {
 }
 
 pub(super) fn lost(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
-    matches!(view.health(database, replica), ReplicaHealth::Unhealthy { .. })
-        && view.unhealthy_for(database, replica) >= view.timers.shrink_after
+    // A verdict has taken its own time.
+    let has_lasted = view.node_fault(database, replica).is_some()
+        || view.unhealthy_for(database, replica) >= view.timers.shrink_after;
+    has_lasted && matches!(view.health(database, replica), ReplicaHealth::Unhealthy { .. })
 }
 
 /// Whether a replica is lost with a node that an operator is removing. Nobody waits for its return.
@@ -40,8 +45,23 @@ pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, repl
     view.is_failed_or_divergent(replica)
         || is_abandoned(view, database, replica)
         || (lost(view, database, replica)
+            && !view.is_cut_off(database, replica)
             && view.unhealthy_for(database, replica).min(view.since_progress([replica]))
                 >= view.timers.replace_after)
+}
+
+/// Whether the fault lies with the replica's node or link, and a new replica would be no better off.
+fn is_worth_keeping(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    if view.is_cut_off(database, replica) {
+        // Two replicas at the ends of a cut can commit only with a third.
+        return database.copies > 2 || database.is_following();
+    }
+    if view.node_fault(database, replica).is_none() || database.copies().count() > database.copies as usize {
+        return false;
+    }
+    let other_nodes =
+        database.copies().filter(|r| *r != replica).filter_map(|r| database.node_of(r)).collect();
+    allocation::possible_node(view, database, &other_nodes).is_none()
 }
 
 /// Whether a replica is beyond repair or has been unavailable for too long.
@@ -51,6 +71,7 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, rep
         Some(RunState::Failed(_)) => return true,
         _ if is_abandoned(view, database, replica) => return true,
         Some(RunState::Divergent) if !rewind::can_be_rewound(view, database, replica) => return true,
+        _ if is_worth_keeping(view, database, replica) => return false,
         // Commits are blocked, so there is no time to wait for an operator to free disk space.
         Some(RunState::Impaired(_)) if database.current.voters.iter().all(|r| lost(view, database, *r)) => {
             return lost(view, database, replica);
@@ -66,8 +87,11 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, rep
                 && view.unhealthy_for(database, replica) >= view.timers.replace_after
         }
         Some(ReplicaState::Down { since_ms }) => {
-            lost(view, database, replica)
-                && view.unix_ms.saturating_sub(since_ms) >= view.timers.replace_after
+            // Before this daemon started, the whole cluster may have been down.
+            let down_for = view.unix_ms.saturating_sub(since_ms).min(view.now_ms);
+            let is_witnessed =
+                view.unhealthy_for(database, replica) >= view.timers.replace_after / WITNESSED_DIVISOR;
+            lost(view, database, replica) && is_witnessed && down_for >= view.timers.replace_after
         }
         _ => false,
     }

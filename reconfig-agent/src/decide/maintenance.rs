@@ -1,15 +1,14 @@
 //! The phases Stable and Joint: detects a failed primary, and runs operations and repairs in order of priority.
 
 use super::decision::{Decision, EventDraft, order};
-use super::loss::{has_failed, is_down, is_lost_for_good, needs_replacement};
+use super::loss::{has_failed, is_down, is_lost_for_good, lost, needs_replacement};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
-use super::replay::ReplayFault;
 use super::view::{ClusterView, ReplicaHealth};
-use super::{membership, operations, ownership, repair, rewind, sleep};
+use super::{eviction, membership, operations, ownership, repair, rewind, sleep};
 use quorate_model::{
-    Configuration, Database, DatabaseChange, EventKind, InstanceRole, Phase, ReplicaId, RunState,
+    Configuration, Database, DatabaseChange, EventKind, InstanceRole, NodeFault, Phase, ReplicaId, RunState,
     SettingOwner,
 };
 use std::collections::BTreeSet;
@@ -38,12 +37,15 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     else {
         // The node is reachable but sends no reports, which is a fault if it lasts.
         let quiet = view.now_ms.saturating_sub(latest.map_or(0, |h| h.at_ms).max(settled));
-        return (quiet > view.timers.report_overdue())
+        // A leader that nobody can call misses the reports of sound primaries.
+        let is_deaf = matches!(view.verdicts.fault(view.me), Some(NodeFault::Inbound(_)));
+        return (!is_deaf && quiet > view.timers.report_overdue() + view.overload_patience())
             .then(|| trigger(format!("no report of {primary} for {quiet} ms"), None, quiet, true));
     };
     let report = &latest.report;
     match &report.run {
         run if run.is_responsive() && report.role == InstanceRole::Primary => {}
+        RunState::Hung if view.unhealthy_for(database, primary) < view.overload_patience() => return None,
         // A restarted instance is a standby. Unless its gate was seen open in this term, the report may
         // predate the record.
         RunState::Running | RunState::Impaired(_) | RunState::Starting
@@ -94,6 +96,9 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
     if let Some(trigger) = primary_fault(view, database, progress) {
         return fail_over(view, database, trigger);
     }
+    if let Some(act) = eviction::next_step(view, database, progress) {
+        return vec![act];
+    }
     if let Some(trigger) = second_copy(view, database) {
         return vec![Decision::Elect(trigger)];
     }
@@ -113,8 +118,12 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
         let change = DatabaseChange::Switch { coordinator: view.me, to: None };
         return vec![Decision::Propose { change, note: EventDraft::Nothing }];
     }
+    // The standbys of a broken primary seem broken too, and its successor will need them.
+    let awaits_move = eviction::is_primary_troubled(view, database)
+        && view.may_move_primary(database)
+        && eviction::can_others_take_over(view, database, progress);
     let act = membership::update_replica_states(view, database)
-        .or_else(|| membership::remove_lost_voter(view, database))
+        .or_else(|| membership::remove_lost_voter(view, database).filter(|_| !awaits_move))
         .or_else(|| membership::remove_surplus_voter(view, database))
         .or_else(|| membership::admit_learner(view, database));
     if view.map.is_damaged(database, database.current.primary) {
@@ -167,27 +176,13 @@ fn successor_of_impaired(
     let rests = view.now_ms.saturating_sub(progress.entered_ms) < REST_MS;
     let found = repair::successor(view, database).filter(|_| database.phase == Phase::Stable);
     let found = found.or_else(|| successor_by_reports(view, database).filter(|_| !rests))?;
-    let may_move = !view.map.is_failover_suspended(SettingOwner::Database(database))
-        && view.has_ids_for_election(database);
-    may_move.then_some(found)
+    view.may_move_primary(database).then_some(found)
 }
 
 fn successor_by_reports(view: &ClusterView<'_>, database: &Database) -> Option<(ReplicaId, String)> {
     let Configuration { primary, voters, k } = &database.current;
-    let impairment = |r: &ReplicaId| match &view.report(*r)?.run {
-        RunState::Impaired(why) => Some(why.as_str()),
-        _ => None,
-    };
-    // With a single standby, the fault may as well be that one's. The first to report it may have lost its vote already.
-    let is_starved = |r: &ReplicaId| impairment(r) == Some(ReplayFault::NoStream.describe());
-    if voters.iter().all(is_starved) && database.copies().filter(is_starved).count() > 1 {
-        return Some((
-            *voters.first()?,
-            format!("no secondary gets WAL from {primary}; another copy becomes the primary"),
-        ));
-    }
     // As with a full disk. It stays and serves what it can, unless enough voters remain to commit without it.
-    let why = impairment(primary)?;
+    let RunState::Impaired(why) = &view.report(*primary)?.run else { return None };
     let ready = voters.iter().filter(|r| view.is_ready(database, **r)).count();
     let to = view.successor(database).filter(|_| ready > *k as usize)?;
     Some((to, format!("{primary} is impaired: {why}; another copy becomes the primary")))
@@ -224,6 +219,12 @@ pub fn joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgres
         return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];
     }
     if !progress.passed_barrier_of(database.epoch) {
+        let is_out = |voter| lost(view, database, voter) || view.node_fault(database, voter).is_some();
+        let act = eviction::next_step(view, database, progress)
+            .or_else(|| eviction::replace_voters(view, database, progress, is_out));
+        if let Some(act) = act {
+            return vec![act];
+        }
         // A primary on a full disk cannot write its new sync names, and a switchover needs the phase Stable.
         if let Some((_, reason)) = successor_of_impaired(view, database, progress) {
             return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];

@@ -10,6 +10,7 @@
 mod allocation;
 mod decision;
 pub mod election;
+mod eviction;
 pub mod explain;
 pub mod failover;
 mod following;
@@ -38,6 +39,7 @@ mod urgency;
 pub mod view;
 
 pub use decision::{Decision, EventDraft};
+pub(crate) use eviction::note_excuse;
 pub use order::{
     Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderKind, OrderReply, PromoteReply,
 };

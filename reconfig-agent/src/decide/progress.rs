@@ -15,6 +15,8 @@ pub(super) enum ElectionCause {
     Retired,
     /// The primary has refused to retire.
     RetireRefused,
+    Stalled,
+    FaultyNode,
 }
 
 impl ElectionCause {
@@ -23,11 +25,19 @@ impl ElectionCause {
             ElectionCause::Wake => WAKE,
             ElectionCause::Retired => "switchover",
             ElectionCause::RetireRefused => "switchover; a transaction was still open",
+            ElectionCause::Stalled => "the primary makes no progress",
+            ElectionCause::FaultyNode => "the primary's node is faulty",
         }
     }
 
     fn decode(reason: &str) -> Option<ElectionCause> {
-        let all = [ElectionCause::Wake, ElectionCause::Retired, ElectionCause::RetireRefused];
+        let all = [
+            ElectionCause::Wake,
+            ElectionCause::Retired,
+            ElectionCause::RetireRefused,
+            ElectionCause::Stalled,
+            ElectionCause::FaultyNode,
+        ];
         all.into_iter().find(|cause| cause.encode() == reason)
     }
 }
@@ -49,6 +59,11 @@ pub struct Trigger {
 impl Trigger {
     pub fn is_wake(&self) -> bool {
         self.cause() == Some(ElectionCause::Wake)
+    }
+
+    /// Whether the election is to move a primary that still answers.
+    pub(crate) fn is_eviction(&self) -> bool {
+        matches!(self.cause(), Some(ElectionCause::Stalled | ElectionCause::FaultyNode))
     }
 
     pub(super) fn cause(&self) -> Option<ElectionCause> {
@@ -95,6 +110,10 @@ pub struct TermProgress {
     pub no_long_transaction_ms: Option<u64>,
     /// This term's primary is ready to be the source of a rewind.
     pub source_ready: bool,
+    /// The end of the pause after earlier moves of the primary.
+    pub rests_until_ms: u64,
+    /// Until then a stall is put down to absent voters or to overload.
+    pub stall_excused_until_ms: u64,
     pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
     pub failures: BTreeMap<(OrderKind, ReplicaId), FailureCount>,
 }

@@ -5,7 +5,7 @@
 
 use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, order};
-use super::loss::{is_abandoned, is_down};
+use super::loss::is_abandoned;
 use super::order::{OrderAction, OrderKind};
 use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::ClusterView;
@@ -21,11 +21,16 @@ fn elect(view: &ClusterView<'_>, database: &Database) -> Decision {
     Decision::Elect(Trigger::new(ElectionCause::Wake.encode().to_owned(), view.me, database.current.primary))
 }
 
+/// Whether the replica's node is down or fails its verdict.
+fn is_out(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    database.node_of(replica).is_some_and(|node| !view.is_usable(node))
+}
+
 /// Whether running instances could give the database a copy that it lacks. A node that is away for a moment wakes nothing.
 fn can_be_repaired(view: &ClusterView<'_>, database: &Database) -> bool {
     let is_behind = |id: ReplicaId| {
         let replica = &database.replicas[&id];
-        let has_answered = view.disks.contains_key(&replica.node) && !is_down(view, database, id);
+        let has_answered = view.disks.contains_key(&replica.node) && !is_out(view, database, id);
         view.is_failed_or_divergent(id)
             || has_answered && (!database.current.contains(id) || replica.state != ReplicaState::Up)
     };
@@ -35,6 +40,7 @@ fn can_be_repaired(view: &ClusterView<'_>, database: &Database) -> bool {
             .get(&node)
             .is_some_and(|down| view.now_ms.saturating_sub(down.since_ms) >= view.timers.replace_after)
             && !view.map.is_waited_for(node, view.unix_ms)
+            && !view.is_cut_off(database, *id)
     };
     if database.copies().any(|id| is_behind(id) || is_abandoned(view, database, id)) {
         return true;
@@ -54,7 +60,8 @@ pub(super) fn begin(view: &ClusterView<'_>, database: &Database) -> Option<Decis
     };
     let may_sleep = database.current.voters.iter().all(|voter| has_all(*voter))
         && !database.is_read_only()
-        && database.learners().all(|id| is_down(view, database, id))
+        && !is_out(view, database, primary)
+        && database.learners().all(|id| is_out(view, database, id))
         && !can_be_repaired(view, database)
         && view.map.work_before_sleep(database, view.unix_ms).is_none();
     may_sleep.then(|| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(primary) }))
@@ -70,7 +77,7 @@ pub(super) fn falling_asleep(
     if let Some(offer) = progress.slept {
         return Some(propose(DatabaseChange::Sleep { offer, now_ms: view.unix_ms }));
     }
-    let has_failed = progress.failures_of(OrderKind::Retire, primary) > 0 || is_down(view, database, primary);
+    let has_failed = progress.failures_of(OrderKind::Retire, primary) > 0 || is_out(view, database, primary);
     if has_failed || database.phase.coordinator() != Some(view.me) {
         return Some(elect(view, database));
     }
@@ -94,11 +101,15 @@ pub(super) fn waking(
 ) -> Option<Decision> {
     let runs = |id: ReplicaId| view.report(id).is_some_and(|report| report.run.is_responsive());
     let is_awaited =
-        |id: ReplicaId| !runs(id) && !is_down(view, database, id) && !view.is_failed_or_divergent(id);
+        |id: ReplicaId| !runs(id) && !is_out(view, database, id) && !view.is_failed_or_divergent(id);
     let current = &database.current;
     let can_commit =
         runs(current.primary) && current.voters.iter().filter(|id| runs(**id)).count() >= current.k as usize;
-    let patience = if can_commit { view.timers.report_stale } else { view.timers.restart_patience };
+    let patience = if can_commit {
+        view.timers.report_stale
+    } else {
+        view.timers.restart_patience + view.overload_patience()
+    };
     let waited = view.now_ms.saturating_sub(progress.entered_ms);
     let is_over = waited.min(view.since_progress(current.members())) >= patience;
     (is_over || !current.members().any(is_awaited)).then(|| elect(view, database))

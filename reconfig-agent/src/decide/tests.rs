@@ -19,6 +19,7 @@ mod repairs;
 mod rollouts;
 mod sleep;
 mod survivor;
+mod verdicts;
 mod world;
 
 use world::{Fake, World};

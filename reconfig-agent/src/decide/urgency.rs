@@ -1,5 +1,6 @@
 //! How soon a database needs another decision if nothing new is heard of it.
 
+use super::eviction::is_primary_troubled;
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{Database, Phase, ReplicaState};
 
@@ -27,5 +28,6 @@ pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
     };
     let is_whole = database.copies().count() == database.copies as usize
         && (database.is_following() || database.current.voters.len() == database.wanted_voters());
-    if is_whole && database.copies().all(is_well) { Urgency::Settled } else { Urgency::Ailing }
+    let is_settled = is_whole && database.copies().all(is_well) && !is_primary_troubled(view, database);
+    if is_settled { Urgency::Settled } else { Urgency::Ailing }
 }

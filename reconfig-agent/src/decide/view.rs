@@ -5,18 +5,21 @@ pub mod troubles;
 use super::timers::Timers;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, NodeVerdicts, OperationId, PartitionMap,
-    ReplicaDetails, ReplicaId, ReplicaReport, RunState, Wraparound,
+    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeFault, NodeId, NodeVerdicts, OperationId,
+    PartitionMap, ReplicaDetails, ReplicaId, ReplicaReport, RunState, SettingOwner, Wraparound,
 };
 use std::collections::BTreeMap;
 use troubles::TroubleCache;
+
+/// Overload only delays the response to silence, because a machine may also fail while all are slow.
+const OVERLOAD_PATIENCE_MS: u64 = 10_000;
 
 /// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]
 pub struct LastReport {
     pub report: ReplicaReport,
     pub at_ms: u64,
-    /// Since when it has been continuously unhealthy.
+    /// Since when it has been continuously unhealthy, or on a node that fails its verdict.
     pub unhealthy_since_ms: Option<u64>,
     /// The last term in which it reported an open gate. This reveals a restart between two reports.
     pub last_open_term: Option<Epoch>,
@@ -74,7 +77,54 @@ impl ClusterView<'_> {
         (self.now_ms.saturating_sub(latest.at_ms) <= self.timers.report_stale).then_some(&latest.report)
     }
 
+    /// Why the replica's node fails its verdict.
+    pub fn node_fault(&self, database: &Database, replica: ReplicaId) -> Option<NodeFault> {
+        self.verdicts.fault(database.node_of(replica)?)
+    }
+
+    /// Whether a cut between two nodes explains why the replica seems lost.
+    pub fn is_cut_off(&self, database: &Database, replica: ReplicaId) -> bool {
+        let Some(node) = database.node_of(replica) else { return false };
+        let is_cut_from = |other| self.verdicts.fault(other) == Some(NodeFault::Cut { peer: node });
+        matches!(self.verdicts.fault(node), Some(NodeFault::Cut { .. }))
+            || is_cut_from(self.me)
+            || database.primary_node().is_some_and(is_cut_from)
+    }
+
+    /// By how many milliseconds overload extends a wait for a primary's answer.
+    pub(super) fn overload_patience(&self) -> u64 {
+        if self.verdicts.is_overloaded { OVERLOAD_PATIENCE_MS } else { 0 }
+    }
+
+    /// A standby on a node that fails its verdict is unhealthy, unless it runs and commits need it.
     pub fn health(&self, database: &Database, replica: ReplicaId) -> ReplicaHealth {
+        let health = self.instance_health(database, replica);
+        if self.node_fault(database, replica).is_none() || replica == database.current.primary {
+            return health;
+        }
+        match health {
+            ReplicaHealth::Unhealthy { .. } => health,
+            ReplicaHealth::Healthy if !self.has_sound_quorum(database) => health,
+            _ => ReplicaHealth::Unhealthy {
+                reason: format!("the node of {replica} is faulty"),
+                reported_by: Some(self.me),
+            },
+        }
+    }
+
+    /// Whether enough voters on sound nodes are left. Of a database that follows another region, any replica counts.
+    fn has_sound_quorum(&self, database: &Database) -> bool {
+        let is_sound = |replica: &ReplicaId| {
+            self.node_fault(database, *replica).is_none()
+                && !matches!(self.instance_health(database, *replica), ReplicaHealth::Unhealthy { .. })
+        };
+        let counted =
+            database.copies().filter(|r| database.is_following() || database.current.voters.contains(r));
+        counted.filter(is_sound).count() >= database.current.k as usize
+    }
+
+    /// A replica's health, regardless of its node's verdict.
+    pub fn instance_health(&self, database: &Database, replica: ReplicaId) -> ReplicaHealth {
         let Some(node) = database.node_of(replica) else {
             return ReplicaHealth::Unhealthy { reason: format!("{replica} is gone"), reported_by: None };
         };
@@ -193,6 +243,12 @@ impl ClusterView<'_> {
         wraparound.is_none_or(|near| near.ids_left > Wraparound::ELECTION_LIMIT)
     }
 
+    /// Whether a primary that still answers may be moved without an operator's order.
+    pub(super) fn may_move_primary(&self, database: &Database) -> bool {
+        !self.map.is_failover_suspended(SettingOwner::Database(database))
+            && self.has_ids_for_election(database)
+    }
+
     pub fn is_gate_open(&self, database: &Database) -> bool {
         self.report(database.current.primary)
             .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_term(database.epoch)))
@@ -200,6 +256,11 @@ impl ClusterView<'_> {
 
     /// Nodes that may get new replicas.
     pub fn usable_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.map.nodes.keys().copied().filter(|n| !self.down.contains_key(n))
+        self.map.nodes.keys().copied().filter(|n| self.is_usable(*n))
+    }
+
+    /// Whether a node is up and passes its verdict.
+    pub fn is_usable(&self, node: NodeId) -> bool {
+        !self.down.contains_key(&node) && self.verdicts.fault(node).is_none()
     }
 }

@@ -119,6 +119,15 @@ impl Actor {
             }
         }
         let map = self.watch.borrow().clone();
+        // Only a switchover that nobody ordered comes with an event.
+        let is_move = match &proposal {
+            PendingProposal::Elect(trigger) => trigger.is_eviction(),
+            other => matches!(other, PendingProposal::Change(DatabaseChange::Switch { .. }, Some(_))),
+        };
+        if is_move {
+            let now_ms = self.now_ms();
+            self.moves.record(id, now_ms);
+        }
         match proposal {
             PendingProposal::Elect(trigger) => {
                 self.lap(id, "record");

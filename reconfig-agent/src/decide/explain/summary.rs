@@ -10,11 +10,15 @@ pub(super) fn summarise(
     covers: bool,
     best: Option<ReplicaId>,
     missing: &[ReplicaId],
+    trouble: Option<String>,
 ) -> Vec<String> {
     let database = question.database;
     let name = question.map.full_name(database);
-    let mut lines =
-        vec![format!("{name} is {}{}", database.phase.name(), describe_primary(question, primary, covers))];
+    let state = match trouble {
+        Some(trouble) => format!(": its primary {} {trouble}", question.name(database.current.primary)),
+        None => describe_primary(question, primary, covers),
+    };
+    let mut lines = vec![format!("{name} is {}{state}", database.phase.name())];
     match (covers, best) {
         (true, Some(best)) if primary.is_some() => {
             lines.push(format!("if the primary were lost now, {} would take over", question.name(best)));

@@ -62,7 +62,8 @@ fn a_primary_that_feeds_no_secondary_is_replaced() {
     world.starved.insert(NodeId(2));
     world.run_until("one has lost its vote", |w| w.db().current.voters.len() == 1);
     world.starved.insert(NodeId(3));
-    world.run_until("switching", |w| w.db().phase.name() == "switching");
+    world.stalled = Some(primary);
+    world.run_until("electing", |w| w.db().phase.name() == "electing");
     world.starved.clear();
     world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
 }

@@ -59,6 +59,8 @@ pub(super) struct World {
     pub lagging: BTreeSet<NodeId>,
     /// Nodes whose standbys get no WAL.
     pub starved: BTreeSet<NodeId>,
+    /// A replica that sends no WAL while it is the primary.
+    pub stalled: Option<ReplicaId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// Nodes without room even for a promise or a configuration file.
@@ -110,6 +112,7 @@ impl World {
             unheard: BTreeSet::new(),
             lagging: BTreeSet::new(),
             starved: BTreeSet::new(),
+            stalled: None,
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
             unwritable: BTreeSet::new(),
@@ -197,7 +200,9 @@ impl World {
                     fake.run = RunState::Divergent;
                 }
             }
-            if fake.follows.is_some_and(|e| e.same_term(d.epoch)) && fake.promise <= d.epoch.term() {
+            let is_fed = self.stalled != Some(d.current.primary);
+            if is_fed && fake.follows.is_some_and(|e| e.same_term(d.epoch)) && fake.promise <= d.epoch.term()
+            {
                 fake.position = primary.position;
                 (fake.rows, fake.left) = (primary.rows.clone(), primary.left.clone());
             }
@@ -225,7 +230,7 @@ impl World {
                 }
                 run => run.clone(),
             };
-            if run == RunState::Running {
+            if run == RunState::Running && self.verdicts.fault(node).is_none() {
                 self.unwell_since.remove(id);
             } else {
                 self.unwell_since.entry(*id).or_insert(self.now);
@@ -256,6 +261,7 @@ impl World {
                         ..Default::default()
                     },
                     false => ReplicaDetails {
+                        is_stalled: self.stalled == Some(*id) && fake.role == InstanceRole::Primary,
                         sleep_offer: self.is_idle.then(Default::default),
                         ..Default::default()
                     },
@@ -329,6 +335,9 @@ impl World {
             self.progress = TermProgress::new(term);
         }
         self.progress.enter(d.phase.name(), self.now);
+        let mut progress = self.progress.clone();
+        note_excuse(&self.view(&reports), &d, &mut progress);
+        self.progress = progress;
         let view = self.view(&reports);
         let scheduled = |act| match rebuilds::wants_copy(&act) {
             true => rebuilds::schedule(&view, vec![&d], &BTreeMap::new()).pop().map(|(.., act)| act),
@@ -418,7 +427,8 @@ impl World {
                     && !w.down.contains_key(&d.node_of(r).unwrap())
             })
         };
-        let any_voter = d.current.voters.iter().any(|v| attached(self, *v));
+        let any_voter =
+            self.stalled != Some(order.replica) && d.current.voters.iter().any(|v| attached(self, *v));
         let fake = self.replicas.get_mut(&order.replica).ok_or(OrderError::NotHere(order.replica))?;
         if order.epoch.term() < fake.promise {
             return Err(OrderError::Promised { replica: order.replica, promise: fake.promise });

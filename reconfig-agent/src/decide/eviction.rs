@@ -1,0 +1,213 @@
+//! Moves a primary that still answers, but is stalled or on a node that fails its verdict.
+//!
+//! Its unsent WAL would win an ordinary election. So the map first marks it as down, and elections leave a marked
+//! primary out if they can. The mark outlives the coordinator. While the other replicas could not commit by themselves,
+//! the primary stays and serves what it can.
+
+use super::decision::{Decision, EventDraft};
+use super::loss::is_down;
+use super::order::{Fenced, OrderKind};
+use super::progress::{ElectionCause, TermProgress, Trigger};
+use super::view::ClusterView;
+use quorate_model::{
+    Database, DatabaseChange, EventKind, NodeVerdicts, PartitionMap, Phase, ReplicaId, ReplicaState,
+    RunState, SettingOwner,
+};
+use std::collections::BTreeSet;
+
+/// A verdict is evidence that a move helps, so the pause after earlier moves ends after this long.
+const LONGEST_REST_ON_FAULTY_NODE_MS: u64 = 10_000;
+/// A candidate whose barrier has failed this often is stalled, whatever it reports.
+const BARRIER_TRIES: u32 = 2;
+/// A switchover away from a faulty node waits this long for the primary's stop, after the drain.
+const STOP_LIMIT_MS: u64 = 1_000;
+
+/// The replicas that an election does without, if it can.
+pub(super) fn left_out(
+    map: &PartitionMap,
+    verdicts: &NodeVerdicts,
+    database: &Database,
+) -> BTreeSet<ReplicaId> {
+    let primaries = database.configurations().map(|configuration| configuration.primary);
+    let marked = primaries.filter(|primary| is_marked(database, *primary));
+    let is_on_faulty_node =
+        |replica: &ReplicaId| database.node_of(*replica).and_then(|node| verdicts.fault(node)).is_some();
+    let mut replicas: BTreeSet<ReplicaId> =
+        database.copies().filter(is_on_faulty_node).chain(marked).collect();
+    if !replicas.is_empty() && map.is_failover_suspended(SettingOwner::Database(database)) {
+        replicas.remove(&database.current.primary);
+    }
+    replicas
+}
+
+fn is_marked(database: &Database, replica: ReplicaId) -> bool {
+    database.replicas.get(&replica).is_some_and(|record| matches!(record.state, ReplicaState::Down { .. }))
+}
+
+fn reports_stall(view: &ClusterView<'_>, database: &Database) -> bool {
+    view.report(database.current.primary).is_some_and(|report| report.details.is_stalled)
+}
+
+fn is_on_faulty_node(view: &ClusterView<'_>, database: &Database) -> bool {
+    view.node_fault(database, database.current.primary).is_some()
+}
+
+/// Whether the primary is stalled, or on a node that fails its verdict.
+pub(super) fn is_primary_troubled(view: &ClusterView<'_>, database: &Database) -> bool {
+    is_on_faulty_node(view, database) || reports_stall(view, database)
+}
+
+/// Notes that a stall would not be the primary's fault now. The excuse outlasts its cause, because voters that return
+/// need time to catch up.
+pub(crate) fn note_excuse(view: &ClusterView<'_>, database: &Database, progress: &mut TermProgress) {
+    let is_away = |voter: &ReplicaId| {
+        is_down(view, database, *voter)
+            || view.report(*voter).is_some_and(|report| !report.run.is_responsive())
+    };
+    if view.verdicts.is_overloaded || database.current.voters.iter().all(is_away) {
+        progress.stall_excused_until_ms = view.now_ms + view.timers.restart_patience;
+    }
+}
+
+/// Whether a standby could commit with another primary.
+fn is_able(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let Some(report) = view.report(replica) else { return false };
+    let runs = match &report.run {
+        RunState::Running => true,
+        // A broken primary impairs its standbys. So does a full disk, which only the next poll of the disks shows.
+        RunState::Impaired(why) if why != Fenced::MAY_BE_RESTORED => {
+            is_on_faulty_node(view, database)
+                || view.unhealthy_for(database, replica) > view.timers.restart_patience
+        }
+        _ => false,
+    };
+    let is_unwritable = view.disks.get(&report.node).is_some_and(|disk| disk.state.is_unwritable());
+    runs && !is_unwritable && !database.is_barred(replica) && view.is_usable(report.node)
+}
+
+/// Whether a promotion of this replica would end soon, and give a sound primary.
+fn can_lead(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.replay_lag_ms(replica) <= view.timers.quorum_lost_after && !view.map.is_damaged(database, replica)
+}
+
+/// Whether the other replicas cover, and are enough for a write quorum.
+pub(super) fn can_others_take_over(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> bool {
+    let others =
+        database.copies().filter(|r| *r != database.current.primary && !progress.divergent.contains(r));
+    let able: BTreeSet<ReplicaId> = others.filter(|r| is_able(view, database, *r)).collect();
+    let has_leader = database.members().intersection(&able).any(|r| can_lead(view, database, *r));
+    has_leader && able.len() > database.current.k as usize && database.is_covered_by(&able)
+}
+
+/// Whether the primary makes no progress, and nothing else explains that.
+fn is_stalled(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    if view.verdicts.is_overloaded || view.now_ms < progress.stall_excused_until_ms {
+        return false;
+    }
+    let primary = database.current.primary;
+    let has_passed = progress.passed_barrier_of(database.epoch);
+    if matches!(database.phase, Phase::Promoting { .. }) {
+        let is_hung = view.report(primary).is_some_and(|report| report.run == RunState::Hung);
+        let is_long_attached = |voter: &ReplicaId| {
+            progress.attached.get(voter).is_some_and(|at_ms| view.now_ms > at_ms + view.timers.report_stale)
+        };
+        let waits = reports_stall(view, database)
+            || progress.failures_of(OrderKind::Barrier, primary) >= BARRIER_TRIES;
+        return !has_passed && (is_hung || waits && database.current.voters.iter().any(is_long_attached));
+    }
+    // The report may be older than a barrier that has just passed.
+    let may_be_outdated = has_passed && view.now_ms < progress.entered_ms + view.timers.settle;
+    reports_stall(view, database) && !may_be_outdated
+}
+
+/// Why the primary is due to move.
+fn due_cause(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<ElectionCause> {
+    if is_on_faulty_node(view, database) {
+        let rests_until_ms =
+            progress.rests_until_ms.min(progress.entered_ms + LONGEST_REST_ON_FAULTY_NODE_MS);
+        return (view.now_ms >= rests_until_ms).then_some(ElectionCause::FaultyNode);
+    }
+    let is_due = view.now_ms >= progress.rests_until_ms && is_stalled(view, database, progress);
+    is_due.then_some(ElectionCause::Stalled)
+}
+
+/// The target of a switchover, if the primary's WAL still reaches a quorum.
+fn switchover_target(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
+    let last = view.reports.get(&database.current.primary).filter(|_| database.phase == Phase::Stable)?;
+    let unconfirmed_ms =
+        view.now_ms.saturating_sub(last.at_ms).saturating_add(last.report.details.quorum_wait_ms);
+    let commits = last.report.run.is_responsive() && unconfirmed_ms < view.timers.report_stale / 2;
+    view.successor(database)
+        .filter(|to| commits && is_able(view, database, *to) && can_lead(view, database, *to))
+}
+
+/// The next step in moving the primary, or the candidate of a promotion.
+pub(super) fn next_step(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Option<Decision> {
+    let cause = due_cause(view, database, progress)?;
+    if !view.may_move_primary(database) {
+        return None;
+    }
+    let primary = database.current.primary;
+    let reason = cause.encode().to_owned();
+    let propose = |change, to| {
+        let note = EventDraft::Event {
+            kind: EventKind::ReplicaLost,
+            reason: reason.clone(),
+            from: Some(primary),
+            to,
+        };
+        Decision::Propose { change, note }
+    };
+    let switchover = switchover_target(view, database)
+        .map(|to| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(to) }, Some(to)));
+    let details = view.report(primary).map(|report| &report.details);
+    if !can_others_take_over(view, database, progress) {
+        // A switchover restarts an instance that starts no backends, and keeps it as the voter that commits need.
+        let lacks_backends = details.is_some_and(|details| details.backend_wait_ms > details.quorum_wait_ms);
+        return switchover.filter(|_| cause == ElectionCause::Stalled && lacks_backends);
+    }
+    if switchover.is_some() && !reports_stall(view, database) {
+        return switchover;
+    }
+    if !is_marked(database, primary) {
+        let state = ReplicaState::Down { since_ms: view.unix_ms };
+        return Some(propose(DatabaseChange::MarkReplica { replica: primary, state }, None));
+    }
+    let detect_ms = details.map_or(0, |details| details.quorum_wait_ms.max(details.backend_wait_ms));
+    Some(Decision::Elect(Trigger { detect_ms, ..Trigger::new(reason, view.me, primary) }))
+}
+
+/// Whether a switchover should go on without the primary's stop, which a broken link or disk may hold up.
+pub(super) fn is_stop_overdue(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    let limit_ms = view.timers.drain + STOP_LIMIT_MS + view.timers.patience();
+    is_on_faulty_node(view, database)
+        && view.now_ms >= progress.entered_ms + limit_ms
+        && can_others_take_over(view, database, progress)
+}
+
+/// Starts an election if a barrier waits only for voters that are out, while a sound replica could vote instead.
+pub(super) fn replace_voters(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    is_out: impl Fn(ReplicaId) -> bool,
+) -> Option<Decision> {
+    let current = &database.current;
+    let has_waited = view.now_ms >= progress.entered_ms + view.timers.shrink_after;
+    if !has_waited || current.is_lone() || !current.voters.iter().copied().all(is_out) {
+        return None;
+    }
+    let is_healthy = |replica| view.report(replica).is_some_and(|report| report.is_healthy());
+    let mut others = database.copies().filter(|r| !current.contains(*r) && !progress.divergent.contains(r));
+    let substitute = others.find(|r| is_healthy(*r) && is_able(view, database, *r))?;
+    let reason = format!("no voter of {} acknowledges, and {substitute} can", current.primary);
+    Some(Decision::Elect(Trigger::new(reason, view.me, current.primary)))
+}

@@ -1,0 +1,176 @@
+//! Stalled primaries, nodes that fail their verdicts, and overload.
+
+use super::*;
+use crate::decide::loss::needs_replacement;
+
+fn settled(nodes: u64) -> World {
+    let mut world = World::new(nodes);
+    world.run_for(10_000);
+    assert!(world.commit());
+    world
+}
+
+fn replica_on(world: &World, node: u64) -> ReplicaId {
+    world.db().replicas_on(NodeId(node)).next().unwrap()
+}
+
+fn set_run(world: &mut World, node: u64, run: RunState) {
+    let replica = replica_on(world, node);
+    world.replicas.get_mut(&replica).unwrap().run = run;
+}
+
+/// Gives the primary WAL that it cannot send.
+fn stall(world: &mut World) {
+    let primary = world.db().current.primary;
+    world.stalled = Some(primary);
+    world.replicas.get_mut(&primary).unwrap().position.lsn.0 += 500;
+}
+
+fn assert_leaves_first_node(world: &mut World, limit_ms: u64) {
+    let began = world.now;
+    world.run_until("moved", |w| w.db().phase == Phase::Stable && w.db().primary_node() != Some(NodeId(1)));
+    assert!(world.now - began <= limit_ms, "{} ms", world.now - began);
+    assert!(!world.db().current.contains(replica_on(world, 1)));
+    assert!(world.commit());
+    assert!(world.refused.is_empty(), "{:?}", world.refused);
+}
+
+fn assert_no_election(world: &mut World, ms: u64) {
+    let term = world.db().epoch.term();
+    world.run_for(ms);
+    assert_eq!(world.db().epoch.term(), term);
+    assert!(world.is_open());
+}
+
+#[test]
+fn a_stalled_primary_loses_despite_its_longer_wal() {
+    let mut world = settled(3);
+    stall(&mut world);
+    let explanation = explanations::ask(&mut world);
+    assert!(explanation.summary[0].contains("due to move"), "{explanation:?}");
+    assert_leaves_first_node(&mut world, 500);
+    world.run_until("whole", World::is_whole);
+}
+
+#[test]
+fn another_coordinator_leaves_the_same_primary_out() {
+    let mut world = settled(3);
+    stall(&mut world);
+    world.run_until("electing", |w| matches!(w.db().phase, Phase::Electing { .. }));
+    world.stalled = None;
+    world.me = NodeId(2);
+    world.progress = TermProgress::default();
+    assert_leaves_first_node(&mut world, 500);
+}
+
+#[test]
+fn the_primary_is_not_left_out_without_a_cover() {
+    let mut world = settled(3);
+    stall(&mut world);
+    world.run_until("electing", |w| matches!(w.db().phase, Phase::Electing { .. }));
+    world.lose_node(3);
+    world.run_until("promoting", |w| matches!(w.db().phase, Phase::Promoting { .. }));
+    assert_eq!(world.db().primary_node(), Some(NodeId(1)));
+}
+
+#[test]
+fn a_stalled_barrier_moves_the_primary() {
+    for is_joint in [true, false] {
+        let mut world = settled(3);
+        let before = world.db().clone();
+        let current = Configuration::new(before.current.primary, [replica_on(&world, 2)], 1);
+        let change = match is_joint {
+            true => DatabaseChange::Join { current },
+            false => DatabaseChange::Elect { coordinator: world.me },
+        };
+        world.apply(&before, change);
+        stall(&mut world);
+        assert_leaves_first_node(&mut world, 3_000);
+    }
+}
+
+#[test]
+fn a_stalled_primary_stays_while_the_others_could_not_commit() {
+    let mut world = settled(3);
+    world.lose_node(3);
+    world.run_for(3_000);
+    stall(&mut world);
+    assert_no_election(&mut world, 10_000);
+}
+
+#[test]
+fn voters_that_return_get_time_to_catch_up() {
+    let mut world = settled(3);
+    world.recovering = world.db().current.voters.clone();
+    stall(&mut world);
+    assert_no_election(&mut world, 5_000);
+    world.recovering.clear();
+    assert_no_election(&mut world, 3_000);
+}
+
+#[test]
+fn overload_excuses_a_stall_and_a_short_hang() {
+    let mut world = settled(3);
+    world.verdicts.is_overloaded = true;
+    stall(&mut world);
+    assert_no_election(&mut world, 60_000);
+    set_run(&mut world, 1, RunState::Hung);
+    assert_no_election(&mut world, 9_000);
+    assert_leaves_first_node(&mut world, 2_000);
+}
+
+#[test]
+fn a_primary_that_commits_leaves_a_faulty_node_by_a_switchover() {
+    let mut world = settled(3);
+    world.verdicts.faults.insert(NodeId(1), NodeFault::StaleMap);
+    world.step();
+    assert!(matches!(world.db().phase, Phase::Switching { .. }));
+    assert_leaves_first_node(&mut world, 500);
+}
+
+#[test]
+fn a_faulty_node_votes_only_while_commits_need_it() {
+    let mut world = settled(3);
+    let faulty = replica_on(&world, 3);
+    world.verdicts.faults.insert(NodeId(3), NodeFault::Flapping);
+    for ms in [200, 30_000] {
+        world.run_for(ms);
+        assert_eq!(Vec::from_iter(world.db().learners()), [faulty]);
+    }
+    world.lose_node(2);
+    world.run_for(3_000);
+    assert!(world.commit());
+}
+
+#[test]
+fn a_faulty_node_is_replaced_unless_it_is_only_cut_off() {
+    for (fault, is_kept) in [(NodeFault::Cut { peer: NodeId(1) }, true), (NodeFault::Disk, false)] {
+        let mut world = settled(4);
+        let before = world.db().replicas.clone();
+        world.verdicts.faults.insert(NodeId(3), fault);
+        world.run_for(2 * world.timers.replace_after);
+        assert_eq!(world.db().replicas.keys().eq(before.keys()), is_kept);
+    }
+}
+
+#[test]
+fn a_database_wakes_on_sound_nodes() {
+    let mut world = settled(3);
+    world.is_idle = true;
+    world.run_until("asleep", |w| w.db().is_asleep());
+    world.is_idle = false;
+    world.verdicts.faults.insert(NodeId(1), NodeFault::Disk);
+    let wake = world.map.wake(world.db(), quorate_model::sleep::WakeCause::Use, world.now).unwrap();
+    world.map.apply(wake).unwrap();
+    assert_leaves_first_node(&mut world, 500);
+}
+
+#[test]
+fn the_downtime_of_the_cluster_replaces_no_replica() {
+    let mut world = World::new(4);
+    world.lose_node(3);
+    world.run_for(5_000);
+    let reports = world.reports();
+    let view = ClusterView { unix_ms: 86_400_000, ..world.view(&reports) };
+    assert!(!needs_replacement(&view, world.db(), replica_on(&world, 3)));
+}
