@@ -2,6 +2,7 @@
 //! nothing is deleted.
 
 mod own_files;
+mod repairs;
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
@@ -199,4 +200,23 @@ async fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewri
     app.session().await?.run("VACUUM FULL damaged").await?;
     damage::check(cluster).await?;
     admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await.map(drop)
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_lost_disk_is_rebuilt_beside_a_bad_page_on_the_primary() {
+    with_cluster(three(), async |cluster| {
+        repairs::a_copy_does_not_fail_for_ever_on_a_bad_page(cluster).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_secondary_is_restarted_and_then_rebuilt_in_place() {
+    with_cluster(three(), async |cluster| {
+        repairs::a_secondary_without_its_shared_memory_is_restarted(cluster)
+            .await
+            .context("shared memory")?;
+        repairs::a_secondary_that_no_restart_helps_is_rebuilt_in_place(cluster).await.context("a lost file")
+    });
 }

@@ -6,15 +6,18 @@ use super::heavy_work::listed_step;
 use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
+use super::source_failures::{CopySourceError, SourceFailures};
 use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
 use quorate_model::backups::RestoreSpec;
+use quorate_model::damage::Damage;
 use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
-use quorate_model::{Database, DatabaseId, PartitionMap, ReplicaId, RunState, SettingOwner};
+use quorate_model::{Database, DatabaseId, Feature, PartitionMap, ReplicaId, RunState, SettingOwner};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
 /// A learner is rebuilt after this many consecutive failed base backups or starts.
 const MAX_FAILED_STARTS: u32 = 5;
@@ -80,6 +83,31 @@ impl Agent {
         Ok(ReconcileResult::Continue)
     }
 
+    /// An error of the source does not count against the new replica or its node.
+    async fn handle_failed_copy(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+        error: InstanceError,
+    ) -> Result<ReconcileResult, HostError> {
+        let has_other_sources =
+            !database.is_creating() && !database.is_following() && self.map().supports(Feature::Verdicts);
+        let at_source = match &error {
+            InstanceError::Tool { message, .. } if has_other_sources => CopySourceError::parse(message),
+            _ => None,
+        };
+        let Some(at_source) = at_source else { return self.handle_failed_start(replica, database, error) };
+        let source = database.current.primary;
+        let damage = at_source.damage();
+        let is_repeated = replica.state().source_failures.record(source, at_source, Instant::now());
+        // The primary's node does not learn of it: PostgreSQL's statistics omit a file with a single bad page.
+        if let Some(reason) = damage.filter(|_| is_repeated) {
+            let damage = Damage { reason: reason.to_owned(), ..Damage::default() };
+            self.mark_damaged(database.id, source, damage).await?;
+        }
+        Err(error.into())
+    }
+
     pub(super) async fn build(
         &self,
         replica: &Arc<LocalReplica>,
@@ -89,6 +117,9 @@ impl Agent {
         if !creating && database.members().contains(&replica.id) {
             // A member that lost its data must not count for the WAL it once held (safety:rewound-past-floor).
             replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
+            return Ok(ReconcileResult::Continue);
+        }
+        if !replica.state().source_failures.may_try(database.current.primary, Instant::now()) {
             return Ok(ReconcileResult::Continue);
         }
         let _changing = replica.changing.lock().await;
@@ -139,8 +170,8 @@ impl Agent {
             replica.instance.seed(rate).await
         };
         match self.with_primary(replica, database, false, seed).await {
-            Some(Ok(())) => {}
-            Some(Err(error)) => return self.handle_failed_start(replica, database, error),
+            Some(Ok(())) => replica.state().source_failures = SourceFailures::default(),
+            Some(Err(error)) => return self.handle_failed_copy(replica, database, error).await,
             None => return Ok(ReconcileResult::Continue),
         }
         // It goes on receiving WAL while it replays that of the backup. Under another primary it starts without.

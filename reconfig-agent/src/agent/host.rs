@@ -3,6 +3,7 @@
 //! [`super::PostgresHost`] is the real implementation; the simulator runs the same agent on its own. These
 //! traits only control the tunnels and are not on the data path.
 
+use crate::decide::repair_order::ReplicaFault;
 use crate::instance::{
     Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
 };
@@ -152,6 +153,10 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     /// See [`Instance::impairment`].
     fn impairment(&self, _leads: bool) -> Option<String> {
         None
+    }
+    /// A fault of the running instance that its postmaster's state does not show.
+    fn fault(&self) -> Option<ReplicaFault> {
+        self.real()?.refuses_sessions().then_some(ReplicaFault::NoSessions)
     }
     /// See [`Instance::is_torn`].
     async fn is_torn(&self, _end: Lsn) -> Result<bool, InstanceError> {

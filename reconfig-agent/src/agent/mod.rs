@@ -23,6 +23,7 @@ mod pulse;
 mod quorum_checks;
 mod reconciler;
 mod regions;
+mod repairs;
 mod replay;
 mod replica;
 mod replica_dirs;
@@ -34,6 +35,7 @@ mod scrub;
 mod sleep;
 mod slot_state;
 mod slots;
+mod source_failures;
 #[cfg(test)]
 mod tests;
 mod upkeep;

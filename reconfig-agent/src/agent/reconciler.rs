@@ -29,8 +29,6 @@ const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Dura
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// Deleting a large replica takes minutes, and reports no progress.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(600);
-/// A standby that is hung for this long is restarted.
-const HUNG_LIMIT: Duration = Duration::from_secs(10);
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// Time for a primary to send its remaining WAL when the daemon shuts down.
 const SHIP_DEADLINE: Duration = Duration::from_secs(3);
@@ -162,14 +160,13 @@ impl Agent {
         let mut tunnel = replica.downstream.watch();
         let mut maps = self.0.watch.clone();
         let mut leader = self.0.leader.clone();
-        let mut hung_since: Option<Instant> = None;
         loop {
             let run = begin_run();
             let before = replica.state().run.clone();
             let record = self.map().databases.get(&replica.database).cloned();
             // While this node knows no leader, its map may turn out to be outdated and mark the replica as restored.
             let has_leader = leader.borrow_and_update().node.is_some();
-            let outcome = self.reconcile(&replica, &mut hung_since).await;
+            let outcome = self.reconcile(&replica).await;
             if replica.state().run != before {
                 self.0.changed.notify_one();
             }
@@ -254,11 +251,7 @@ impl Agent {
     }
 
     /// Compares the instance with the map and takes one step.
-    pub(super) async fn reconcile(
-        &self,
-        replica: &Arc<LocalReplica>,
-        hung_since: &mut Option<Instant>,
-    ) -> Result<ReconcileResult, HostError> {
+    pub(super) async fn reconcile(&self, replica: &Arc<LocalReplica>) -> Result<ReconcileResult, HostError> {
         let map = self.map();
         let database = map.databases.get(&replica.database);
         let Some(database) = database.filter(|d| !d.is_dropping() && d.replicas.contains_key(&replica.id))
@@ -279,19 +272,13 @@ impl Agent {
             }
             return waiting("a rewind", Box::pin(self.rewind(replica, database, route))).await;
         }
+        Box::pin(self.repair(replica, database)).await?;
         let process = replica.instance.process().borrow().clone();
-        if !matches!(process, PostmasterState::Hung { .. }) {
-            *hung_since = None;
-        }
         match process {
             PostmasterState::Running { .. } => self.reconcile_running(replica, database).await,
             PostmasterState::Starting { .. } => Ok(ReconcileResult::Continue),
             PostmasterState::Hung { .. } => {
                 replica.set_run(RunState::Hung);
-                let since = *hung_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > HUNG_LIMIT && database.current.primary != replica.id {
-                    self.stop_hung(replica, database).await?;
-                }
                 Ok(ReconcileResult::Continue)
             }
             PostmasterState::Exited { reason, .. } => {
@@ -300,21 +287,6 @@ impl Agent {
             }
             PostmasterState::Down => self.bring_up(replica, database).await,
         }
-    }
-
-    /// Stops a hung standby so that the next pass restarts it.
-    async fn stop_hung(&self, replica: &Arc<LocalReplica>, database: &Database) -> Result<(), HostError> {
-        let _changing = replica.changing.lock().await;
-        let is_hung = matches!(*replica.instance.process().borrow(), PostmasterState::Hung { .. });
-        {
-            let state = replica.state();
-            // It may have recovered and been promoted during the wait for the lock.
-            if !is_hung || state.leading.is_some() || state.check_epoch(replica.id, database.epoch).is_err() {
-                return Ok(());
-            }
-        }
-        replica.instance.stop(StopMode::Immediate, STOP_DEADLINE).await?;
-        Ok(())
     }
 
     /// Handles a postmaster's exit: holds its gate and notifies the coordinator.
@@ -455,7 +427,8 @@ impl Agent {
         if !database.is_barred(replica.id) && replica.instance.was_rewound() {
             replica.instance.forget_rewind().await?;
         }
-        let is_done = follows_with_slots && !replica.instance.may_be_restored();
+        let has_fault = replica.state().repairs.has_fault();
+        let is_done = follows_with_slots && !has_fault && !replica.instance.may_be_restored();
         Ok(if is_done { ReconcileResult::Attached } else { ReconcileResult::Continue })
     }
 

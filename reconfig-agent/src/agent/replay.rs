@@ -1,4 +1,4 @@
-//! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and repairs them.
+//! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and ends pauses of replay.
 
 use super::Agent;
 use super::fencing::ReplicaTask;
@@ -7,7 +7,6 @@ use super::replica::LocalReplica;
 use super::upkeep::UpkeepRounds;
 use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
-use quorate_model::disk::replica_disk;
 use quorate_model::{ClusterSetting, Database, InstanceRole, RunState};
 use quorate_tasks::{Backoff, NextRun, Task, TaskFuture, TaskResult};
 use std::sync::Arc;
@@ -37,6 +36,11 @@ impl InstanceRounds {
         *round = (*round + 1) % IDLE_ROUNDS;
         let is_due = *round == 0 || watch.has_fault() || !agent.is_idle(replica);
         let checked = if is_due { agent.check_replay(replica, instance, watch).await } else { Ok(()) };
+        // The reconciler does the repairs, and that of a standby that streams rarely runs by itself.
+        let is_standby = is_running_standby(replica);
+        if is_standby && (instance.refuses_sessions() || replica.state().replay_fault.is_some()) {
+            replica.wake.notify_one();
+        }
         let kept_up = agent.keep_up(replica, instance, upkeep).await;
         match checked.and(kept_up) {
             Ok(()) => {}
@@ -77,13 +81,14 @@ impl Agent {
         let map = self.map();
         let (Some(sample), Some(database)) = (sample, map.databases.get(&replica.database)) else {
             watch.interrupt();
-            instance.set_replay_fault(None);
+            replica.set_replay_fault(None);
             return Ok(());
         };
         let follows = matches!(replica.state().next_task(replica.id, database), ReplicaTask::Follow(_));
+        let sample = if self.has_sound_path(database) { sample } else { sample.over_broken_path() };
         // Time is counted in samples: a daemon that was suspended has observed nothing.
         let fault = watch.observe(sample, follows, INTERVAL);
-        instance.set_replay_fault(fault.map(ReplayFault::describe));
+        replica.set_replay_fault(fault);
         let Some(fault) = fault else {
             // Without a position from its walreceiver, only the files tell whether it lags.
             let lags = replica.state().replay.lag().ms > 0 || sample.received.is_none();
@@ -98,12 +103,6 @@ impl Agent {
             } else if watch.take_repair(follows) {
                 instance.resume_replay().await?;
             }
-            return Ok(());
-        }
-        // On a full disk the instance would not start again.
-        let has_room = !replica_disk(&self.0.host.disks()).is_some_and(|disk| disk.state.is_unwritable());
-        if watch.take_repair(follows) && has_room {
-            drop(self.stop_standby(replica, database, StopMode::Immediate, fault.describe()).await?);
         }
         Ok(())
     }
@@ -125,9 +124,7 @@ impl Agent {
         tracing::info!(database = %replica.database, replica = %replica.id, why, "restarting a standby");
         replica.instance.stop(mode, STOP_DEADLINE).await?;
         replica.state().ended(why);
-        if let Some(instance) = replica.instance.real() {
-            instance.set_replay_fault(None);
-        }
+        replica.set_replay_fault(None);
         replica.wake.notify_one();
         Ok(changing)
     }

@@ -2,6 +2,9 @@
 
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
+use crate::agent::source_failures::SourceFailures;
+use crate::decide::repair_order::RepairHistory;
+use crate::decide::replay::ReplayFault;
 use crate::decide::replay_lag::ReplayMeter;
 use crate::decide::{OperationAttempt, OrderError};
 use crate::instance::InstanceError;
@@ -56,6 +59,11 @@ pub struct LocalState {
     /// Of a primary: its standbys whose replay is behind.
     pub lagging: BTreeSet<ReplicaId>,
     pub replay: ReplayMeter,
+    pub replay_fault: Option<ReplayFault>,
+    pub repairs: RepairHistory,
+    /// When `repairs` last observed the running instance.
+    pub observed_at: Option<tokio::time::Instant>,
+    pub source_failures: SourceFailures,
     pub scrub: Option<CopyProgress>,
     pub wraparound: Option<Wraparound>,
     /// See [`quorate_model::ReplicaDetails::is_stranded`].
@@ -169,6 +177,10 @@ impl LocalReplica {
             was_started: false,
             is_gone: false,
             replay: ReplayMeter::default(),
+            replay_fault: None,
+            repairs: RepairHistory::default(),
+            observed_at: None,
+            source_failures: SourceFailures::default(),
             divergent_at: None,
         };
         LocalReplica {
@@ -192,6 +204,13 @@ impl LocalReplica {
 
     pub fn set_run(&self, run: RunState) {
         self.state().run = run;
+    }
+
+    pub fn set_replay_fault(&self, fault: Option<ReplayFault>) {
+        self.state().replay_fault = fault;
+        if let Some(instance) = self.instance.real() {
+            instance.set_replay_fault(fault.map(ReplayFault::describe));
+        }
     }
 
     /// Keeps slots for exactly these replicas and itself. Standbys have them too, so that a promotion need not

@@ -172,6 +172,7 @@ impl Agent {
             }
         }
         self.report_work(replica, &mut report);
+        self.report_repairs(replica, &mut report);
         if let Some(trouble) = self.impairment(replica) {
             match report.run {
                 RunState::Running => report.run = RunState::Impaired(trouble),

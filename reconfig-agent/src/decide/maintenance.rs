@@ -6,7 +6,7 @@ use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{eviction, membership, operations, ownership, repair, rewind, sleep};
+use super::{eviction, membership, operations, ownership, repair, sleep};
 use quorate_model::{
     Configuration, Database, DatabaseChange, EventKind, InstanceRole, NodeFault, Phase, ReplicaId, RunState,
     SettingOwner,
@@ -131,7 +131,7 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
     }
     let act = act
         .or_else(|| repair::next_step(view, database))
-        .or_else(|| rewind::rewind(view, database, progress))
+        .or_else(|| repair::restore_replica(view, database, progress))
         .or_else(|| membership::drop_lost_learner(view, database))
         .or_else(|| membership::adjust_replica_count(view, database))
         .or_else(|| elect_without_voters(view, database))

@@ -124,7 +124,7 @@ pub(super) fn drop_lost_learner(view: &ClusterView<'_>, database: &Database) -> 
 }
 
 fn drop_unless_needed(view: &ClusterView<'_>, database: &Database, gone: ReplicaId) -> Option<Decision> {
-    let node_is_down = is_down(view, database, gone);
+    let node_is_out = is_down(view, database, gone) || view.node_fault(database, gone).is_some();
     // Its data is intact, and a replacement on its node would use the same disk.
     let is_impaired = matches!(view.report(gone).map(|r| &r.run), Some(RunState::Impaired(_)));
     // Its data is intact, and it runs again once its major is installed.
@@ -132,7 +132,7 @@ fn drop_unless_needed(view: &ClusterView<'_>, database: &Database, gone: Replica
         && database.node_of(gone).is_some_and(|n| view.map.missing_major(database.id, n).is_some());
     // Its replacement may wait for its turn, and the node may return meanwhile.
     let enough = database.copies().count() > database.copies as usize;
-    if node_is_down && !enough && !is_abandoned(view, database, gone) {
+    if node_is_out && !enough && !is_abandoned(view, database, gone) {
         return None;
     }
     // It may be the only other copy that can be reached, until its successor works.

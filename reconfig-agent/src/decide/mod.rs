@@ -27,6 +27,7 @@ pub mod rebuilds;
 mod recovery;
 pub mod removal;
 mod repair;
+pub mod repair_order;
 pub mod replay;
 pub mod replay_lag;
 mod rewind;

@@ -1,8 +1,10 @@
-//! Detects from samples that a standby has stopped receiving or replaying WAL, and decides when to repair it.
+//! Detects from samples that a standby has stopped receiving or replaying WAL.
 
 use quorate_model::Lsn;
 use quorate_tasks::Backoff;
 use std::time::Duration;
+
+const RESUME_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(320));
 
 /// One sample of a running standby.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,6 +15,13 @@ pub struct ReplaySample {
     pub streaming: bool,
     pub received: Option<Lsn>,
     pub replayed: Option<Lsn>,
+}
+
+impl ReplaySample {
+    /// A walreceiver that waits for the rest of a message looks hung, but it only lacks its stream.
+    pub fn over_broken_path(self) -> ReplaySample {
+        ReplaySample { receiver_hangs: false, streaming: self.streaming && !self.receiver_hangs, ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,16 +42,14 @@ impl ReplayFault {
         }
     }
 
-    /// After how many seconds it is reported, and after how many it is repaired.
-    fn limits(self) -> (u64, Option<u64>) {
-        match self {
-            Self::Paused => (0, Some(10)),
-            Self::ReceiverHangs => (2, Some(30)),
-            // PostgreSQL keeps reconnecting, and a restart would not help.
-            Self::NoStream => (10, None),
+    fn reported_after(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Paused => 0,
+            Self::ReceiverHangs => 2,
+            Self::NoStream => 10,
             // One record may take long to arrive or to replay.
-            Self::Stalled => (60, Some(120)),
-        }
+            Self::Stalled => 60,
+        })
     }
 }
 
@@ -51,7 +58,7 @@ pub struct ReplayWatch {
     /// The fault of the latest samples, and for how long they have shown it.
     fault: Option<(ReplayFault, Duration)>,
     replayed: Option<Lsn>,
-    /// Repairs since replay last reached a new position. Each doubles the wait for the next.
+    /// The pauses that were ended since replay last reached a new position. Each doubles the wait for the next.
     repairs: u32,
     farthest: Option<Lsn>,
 }
@@ -80,16 +87,14 @@ impl ReplayWatch {
             .filter(|(known, _)| *known == fault)
             .map_or(Duration::ZERO, |(_, lasted)| lasted + interval);
         self.fault = Some((fault, lasted));
-        (lasted.as_secs() >= fault.limits().0).then_some(fault)
+        (lasted >= fault.reported_after()).then_some(fault)
     }
 
-    /// Whether to repair the fault now. A standby without a primary may be needed for an election, which
-    /// cannot get its position while replay is paused.
+    /// Whether to end a pause now. A standby without a primary may be needed for an election, which
+    /// cannot get its position while replay is paused. All other faults follow the order of repairs.
     pub fn take_repair(&mut self, follows: bool) -> bool {
-        let Some((fault, lasted)) = self.fault else { return false };
-        let backoff = fault.limits().1.map(Duration::from_secs).map(|first| Backoff::new(first, 32 * first));
-        let due = backoff.is_some_and(|backoff| lasted >= backoff.delay_after(self.repairs + 1))
-            || fault == ReplayFault::Paused && !follows;
+        let Some((ReplayFault::Paused, lasted)) = self.fault else { return false };
+        let due = !follows || lasted >= RESUME_BACKOFF.delay_after(self.repairs + 1);
         if due {
             (self.fault, self.repairs) = (None, self.repairs + 1);
         }
@@ -119,7 +124,7 @@ mod tests {
         replayed: Some(Lsn(9)),
     };
 
-    /// When the fault is first reported, and when it is repaired, over 150 s of equal samples.
+    /// When the fault is first reported, and when a pause is ended, over 150 s of equal samples.
     fn course(sample: ReplaySample, follows: bool) -> (Option<(u32, ReplayFault)>, Vec<u32>) {
         let (mut watch, mut first, mut repairs) = (ReplayWatch::default(), None, Vec::new());
         watch.observe(IDLE, true, SECOND);
@@ -131,18 +136,25 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_reported_and_repaired_with_growing_pauses() {
+    fn faults_are_reported_once_they_last() {
         use ReplayFault::*;
         assert_eq!(course(IDLE, true), (None, vec![]));
         assert_eq!(
             course(ReplaySample { receiver_hangs: true, ..IDLE }, true),
-            (Some((2, ReceiverHangs)), vec![30, 91])
+            (Some((2, ReceiverHangs)), vec![])
         );
         assert_eq!(course(ReplaySample { streaming: false, ..IDLE }, true), (Some((10, NoStream)), vec![]));
         assert_eq!(
             course(ReplaySample { received: Some(Lsn(99)), ..IDLE }, true),
-            (Some((60, Stalled)), vec![120])
+            (Some((60, Stalled)), vec![])
         );
+    }
+
+    #[test]
+    fn a_broken_link_is_not_blamed_on_the_walreceiver() {
+        let waiting = ReplaySample { receiver_hangs: true, ..IDLE };
+        assert_eq!(course(waiting.over_broken_path(), true).0, Some((10, ReplayFault::NoStream)));
+        assert_eq!(course(IDLE.over_broken_path(), true).0, None);
     }
 
     #[test]

@@ -41,13 +41,23 @@ impl Instance {
         if leads {
             return None;
         }
-        self.stuck_for()
-            .map(|stuck| format!("it has flushed nothing of the log that it gets for {} s", stuck.as_secs()))
-            .or_else(|| self.inner.replay_fault.lock().map(str::to_owned))
+        self.inner.replay_fault.lock().map(str::to_owned)
     }
 
-    fn stuck_for(&self) -> Option<Duration> {
-        self.inner.tunnel.get()?.stalled_for().filter(|stuck| *stuck >= STUCK_AFTER)
+    pub(crate) fn refuses_sessions(&self) -> bool {
+        self.inner.refusal.lock().is_some()
+    }
+
+    pub(crate) fn repair_patience(&self) -> Duration {
+        self.inner.limits.patience
+    }
+
+    fn is_stuck(&self) -> bool {
+        self.inner
+            .tunnel
+            .get()
+            .and_then(|tunnel| tunnel.stalled_for())
+            .is_some_and(|time| time >= STUCK_AFTER)
     }
 
     /// Sets what [`Instance::impairment`] says about this standby's replay.
@@ -65,12 +75,12 @@ impl Instance {
                 WHERE status = 'streaming' AND last_msg_receipt_time < now() - interval '5 s'), \
             pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
         let streaming = self.inner.tunnel.get().is_some_and(|tunnel| tunnel.streaming().is_some());
-        let stuck = self.stuck_for().is_some();
+        let stuck = self.is_stuck();
         // Such a standby cannot pause: it exits if its settings are too low.
         if self.inner.without_sql.is_active() {
             return Ok(Some(ReplaySample { receiver_hangs: stuck, streaming, ..ReplaySample::default() }));
         }
-        if self.inner.refusal.lock().is_some() {
+        if self.refuses_sessions() {
             return Ok(None);
         }
         let row = match self.inner.sessions.repeated_row("sampling the replay", SAMPLE, QUERY_DEADLINE).await

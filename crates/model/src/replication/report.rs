@@ -93,6 +93,12 @@ pub struct ReplicaDetails {
     /// One of those waits is past its limit, and reconnecting the tunnels has not helped.
     #[serde(skip_serializing_if = "is_default")]
     pub is_stalled: bool,
+    /// Restarts have not repaired the replica. It keeps its data until the coordinator can spare that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_rebuild: bool,
+    /// The primaries at which this replica's base backup has failed twice in the same way.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failed_sources: Vec<ReplicaId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

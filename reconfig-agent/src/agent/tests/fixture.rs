@@ -5,6 +5,7 @@ use crate::agent::host::*;
 use crate::agent::reconciler::ReconcileResult;
 use crate::agent::replica::LocalReplica;
 use crate::agent::{Agent, Inner};
+use crate::decide::repair_order::ReplicaFault;
 use crate::decide::{OperationAttempt, Order, OrderAction, OrderError, OrderReply};
 use crate::instance::{Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode};
 use crate::map::{Leader, MapAccess, ProposeError};
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::task::JoinHandle;
 
@@ -696,12 +697,12 @@ impl World {
         tokio::time::timeout(Duration::from_secs(10), leads).await.expect("it is primary in the end");
     }
 
-    /// Runs one reconciler pass.
-    pub fn look(&self, hung_since: Option<Instant>) -> JoinHandle<Result<(), HostError>> {
+    /// Runs one reconciler pass, after earlier ones have seen the instance hang for so many seconds.
+    pub fn look(&self, hung_for_s: Option<u32>) -> JoinHandle<Result<(), HostError>> {
+        for _ in 0..hung_for_s.unwrap_or(0) {
+            self.replica.state().repairs.observe(Some(ReplicaFault::NoAnswer), Duration::from_secs(1));
+        }
         let (agent, replica) = (self.agent.clone(), self.replica.clone());
-        tokio::spawn(async move {
-            let mut hung_since = hung_since;
-            agent.reconcile(&replica, &mut hung_since).await.map(|_: ReconcileResult| ())
-        })
+        tokio::spawn(async move { agent.reconcile(&replica).await.map(|_: ReconcileResult| ()) })
     }
 }

@@ -79,7 +79,7 @@ async fn a_secondary_that_was_hung_is_not_stopped_as_a_primary() {
     world.is_standby();
     world.instance.set(PostmasterState::Hung { pid: 1 });
     let busy = world.replica.changing.lock().await;
-    let reconciler = world.look(Instant::now().checked_sub(Duration::from_secs(60)));
+    let reconciler = world.look(Some(60));
     fixture::let_tasks_run().await;
     world.order_waits(3, fixture::promotion()).await;
     world.instance.set(PostmasterState::Running { pid: 1 });
@@ -87,6 +87,22 @@ async fn a_secondary_that_was_hung_is_not_stopped_as_a_primary() {
     reconciler.await.unwrap().unwrap();
     world.settled(3).await;
     assert_eq!(world.instance.stops(), 0);
+}
+
+#[tokio::test]
+async fn a_hung_primary_is_restarted_only_after_its_fence() {
+    let world = World::leading();
+    world.instance.set(PostmasterState::Hung { pid: 1 });
+    world.look(Some(60)).await.unwrap().unwrap();
+    assert_eq!(world.instance.stops(), 0);
+    world.update_record(|record| {
+        record.epoch = epoch(3);
+        record.phase = Phase::Electing { coordinator: NodeId(1) };
+    });
+    world.order(3, OrderAction::Fence).await.unwrap().unwrap();
+    world.look(Some(4)).await.unwrap().unwrap();
+    assert_eq!(world.instance.stops(), 1);
+    assert_eq!(world.replica.state().role, InstanceRole::Standby);
 }
 
 /// A slow check against the history of term 2 sees WAL written in term 3.

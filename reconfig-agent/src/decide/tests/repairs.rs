@@ -67,3 +67,52 @@ fn a_primary_that_feeds_no_secondary_is_replaced() {
     world.starved.clear();
     world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
 }
+
+/// Returns three nodes, and a learner that is impaired.
+fn with_impaired_learner() -> (World, ReplicaId) {
+    let mut world = World::new(3);
+    world.full.insert(NodeId(3));
+    world.run_until("it has lost its vote", |w| {
+        w.db().phase == Phase::Stable && w.db().current.voters.len() == 1
+    });
+    let learner = world.db().learners().next().unwrap();
+    (world, learner)
+}
+
+#[test]
+fn a_rebuild_in_place_needs_a_request_a_sound_link_and_another_copy() {
+    let (mut world, learner) = with_impaired_learner();
+    let mut reports = world.reports();
+    let drops = |view: ClusterView<'_>| {
+        let decision = crate::decide::repair::restore_replica(&view, world.db(), &world.progress);
+        matches!(decision, Some(Decision::Propose { change: DatabaseChange::DropReplica { replica }, .. }) if replica == learner)
+    };
+    assert!(!drops(world.view(&reports)));
+    reports.get_mut(&learner).unwrap().report.details.needs_rebuild = true;
+    assert!(drops(world.view(&reports)));
+
+    let cut = NodeVerdicts {
+        faults: [(NodeId(3), NodeFault::Cut { peer: NodeId(1) })].into(),
+        ..NodeVerdicts::new()
+    };
+    let overloaded = NodeVerdicts { is_overloaded: true, ..NodeVerdicts::new() };
+    for verdicts in [&cut, &overloaded] {
+        assert!(!drops(ClusterView { verdicts, ..world.view(&reports) }));
+    }
+    let voter = world.db().current.voters.first().unwrap();
+    reports.get_mut(voter).unwrap().report.run = RunState::Failed("its data directory is gone".into());
+    assert!(!drops(world.view(&reports)));
+}
+
+#[test]
+fn a_primary_that_cannot_be_copied_moves_to_a_replica_that_has_not_failed_too() {
+    let (mut world, learner) = with_impaired_learner();
+    let mut reports = world.reports();
+    let primary = world.db().current.primary;
+    let voter = *world.db().current.voters.first().unwrap();
+    for (failed, expected) in [(vec![], None), (vec![primary], Some(voter)), (vec![primary, voter], None)] {
+        reports.get_mut(&learner).unwrap().report.details.failed_sources = failed;
+        let found = crate::decide::repair::successor(&world.view(&reports), world.db());
+        assert_eq!(found.map(|(to, _)| to), expected);
+    }
+}

@@ -21,6 +21,8 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// A full disk can keep the status from being written, so a connection is tried this often whatever it says.
 const BLIND_ATTEMPT: Duration = Duration::from_secs(60);
+/// A postmaster that is ready, but refuses its first session for this long, is impaired.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(10);
 const REPLAY_POLL: Duration = Duration::from_millis(100);
 /// A standby that has replayed all its WAL and is still not consistent after this long never will be.
 const UNUSABLE_AFTER: Duration = Duration::from_secs(15);
@@ -32,12 +34,14 @@ pub async fn first_session(inner: &Arc<Inner>, pid: u32, asked: &Asked) -> SqlSe
         never = watch_without_sql(inner, pid) => match never {},
     };
     inner.without_sql.end();
+    *inner.refusal.lock() = None;
     session
 }
 
 async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSession {
     let began = Instant::now();
     let mut attempted = began;
+    let mut refused_since: Option<Instant> = None;
     let mut backoff = Backoff::new(FIRST_POLL, LONGEST_PAUSE);
     loop {
         if is_ready(inner, pid).await || attempted.elapsed() > BLIND_ATTEMPT {
@@ -48,7 +52,13 @@ async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSessio
             };
             match within("probe", CONNECT_DEADLINE, connect).await {
                 Ok(session) => return session,
-                Err(_) if is_ready(inner, pid).await => backoff.wait().await,
+                Err(error) if is_ready(inner, pid).await => {
+                    let is_refusal = matches!(error, InstanceError::Sql { .. }) && !error.is_busy();
+                    refused_since = is_refusal.then(|| refused_since.unwrap_or_else(Instant::now));
+                    let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
+                    *inner.refusal.lock() = lasts.then(|| error.to_string());
+                    backoff.wait().await;
+                }
                 Err(_) => {}
             }
             attempted = Instant::now();
