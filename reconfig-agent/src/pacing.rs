@@ -15,6 +15,7 @@ pub fn is_news(before: &ReplicaReport, now: &ReplicaReport) -> bool {
         (r.role, r.promise, r.streaming, r.gate, r.pid, r.position.map(|p| p.epoch), r.details.sleep_offer)
     };
     before.run != now.run
+        || before.details.is_stalled != now.details.is_stalled
         || state(before) != state(now)
         || !now.is_healthy() && before.position != now.position
 }
@@ -39,9 +40,12 @@ mod tests {
         });
         let mut now = told.clone();
         (now[0].flush_lsn, now[0].sessions) = (Lsn(7), 3);
+        now[0].details.quorum_wait_ms = 900;
         now[1].gate = GateReport::Held;
         now[2].run = RunState::Hung;
         assert_eq!(news_among(&told, &now), Some(now[1..].to_vec()));
         assert_eq!(news_among(&told, &now[1..]), None);
+        now[0].details.is_stalled = true;
+        assert!(is_news(&told[0], &now[0]));
     }
 }

@@ -45,6 +45,9 @@ quorate_transport::requests! {
         /// From a standby to its primary. Since 0.9.
         Anchor { primary: ReplicaId, standby: ReplicaId, request: AnchorRequest }
             as AnchorCall -> Result<AnchorReply, String> => Anchor,
+        /// From a primary to a standby that acknowledges too little. If that is ready for more WAL, it reconnects a
+        /// silent tunnel, and answers with the bytes that it has received. Since 0.10.
+        CheckTunnel { standby: ReplicaId, term: Epoch } as CheckStandbyTunnel -> Option<u64> => TunnelChecked,
     }
 }
 
@@ -127,6 +130,7 @@ pub enum AgentResponse {
     CapacityApplied(Result<(), String>),
     Scrubbed(Result<ScrubReply, String>),
     Anchor(Result<AnchorReply, String>),
+    TunnelChecked(Option<u64>),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -114,6 +114,10 @@ impl GateControl for GateBridge {
         self.gates.find(database)?.uses()
     }
 
+    fn take_slow_login(&self, database: DatabaseId) -> bool {
+        self.gates.find(database).is_some_and(|gate| gate.take_slow_login())
+    }
+
     fn renew_leases(&self) {
         if let Some(ring) = self.ring.get() {
             ring.renew_now();

@@ -1,12 +1,14 @@
-//! Promise: `kill -9` of the primary's postmaster loses no acknowledged commit, and a client that asks again
-//! meanwhile is held, not refused.
+//! Promise: `kill -9` or `kill` of the primary's postmaster loses no acknowledged commit, and a client that
+//! asks again meanwhile is held, not refused.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, nemesis, size, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, nemesis, process, size, wait,
+    with_cluster,
 };
+use rustix::process::Signal;
 use std::time::Duration;
 
 /// Writes must resume well within the default hold time.
@@ -41,6 +43,7 @@ fn no_commit_is_lost_and_nobody_is_refused() {
             );
             ensure!(after.row.epoch != before.row.epoch, "the epoch did not move");
         }
+        shut_down(cluster, &ledger).await.context("SIGTERM")?;
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
         verdict.verify()?;
@@ -54,6 +57,20 @@ fn no_commit_is_lost_and_nobody_is_refused() {
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
         recorded(cluster).await
     });
+}
+
+/// A smart shutdown refuses new sessions, and would wait for the ledger's for ever.
+async fn shut_down(cluster: &Cluster, ledger: &Ledger) -> anyhow::Result<()> {
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    process::signal(before.primary()?.pid.context("the primary has no postmaster")?, Signal::TERM)?;
+    let admin = cluster.admin().await?;
+    wait::until("an election", GAP_LIMIT, async || {
+        let epoch = admin.database(DEMO_DATABASE).await?.row.epoch;
+        Ok(if epoch == before.row.epoch { Err(epoch) } else { Ok(()) })
+    })
+    .await?;
+    cluster.nodes()[0].app().session().await?.run("CREATE TABLE after_shutdown (n int)").await?;
+    ledger.progress(200, GAP_LIMIT).await
 }
 
 /// Every failover is an event with its reason and its steps, and a sample in the histograms.

@@ -118,6 +118,7 @@ pub async fn connect(
     let mut parameters = [parameters, &own].concat();
     parameters.retain(|(name, _)| name != LOGIN_PID && name != LISTENS);
     let path = directory.join(".s.PGSQL.5432");
+    pass.gate().begin_login();
     let connecting = async {
         let (mut stream, postmaster) = pass.gate().postmaster.connect(&path).await?;
         stream.write_all(&startup_message(user, name, &parameters)).await?;

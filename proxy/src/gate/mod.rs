@@ -26,6 +26,7 @@ pub mod queries;
 mod quorum_checks;
 mod registry;
 mod shared_checks;
+mod slow_logins;
 mod streams;
 
 pub use activity::{BackendActivity, BackendInterruption, CpuTreatment, InstanceActivity, throttled};
@@ -162,6 +163,8 @@ pub struct Gate {
     pub sync_trouble: Mutex<Option<String>>,
     moved_pids: Mutex<moved_pids::MovedPids>,
     backend_starts: quorate_throttle::RateBudget,
+    /// When the first login began after which no backend has started.
+    login_since: Mutex<Option<Instant>>,
     census: tokio::sync::Mutex<census::Census>,
     /// Of all its server's databases, if this gate counts for the server.
     server_census: tokio::sync::Mutex<census::Census>,
@@ -223,6 +226,7 @@ impl Gate {
             backend_added: Notify::new(),
             moved_pids: Mutex::default(),
             backend_starts: quorate_throttle::RateBudget::new(1_000),
+            login_since: Mutex::default(),
             census: tokio::sync::Mutex::default(),
             server_census: tokio::sync::Mutex::default(),
             opened,

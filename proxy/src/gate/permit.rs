@@ -174,6 +174,7 @@ impl SessionPermit {
 
     /// Its backend has started.
     pub(crate) fn note_backend(&self, pid: i32) {
+        self.gate.end_login();
         self.gate.limit_backend(pid);
         if let Some(at_login) = self.login_pid {
             self.gate.note_moved_pid(at_login, Some(pid));

@@ -27,6 +27,8 @@ const MAP_FAULT_GRACE: Duration = Duration::from_secs(5);
 const HUNG_AFTER_SAMPLES: u32 = 10;
 /// `statvfs` is answered from memory, so only a write probe detects a hung disk.
 const SAMPLES_PER_PROBE: u32 = 3;
+/// After a slower probe, the next sample probes again.
+const SLOW_PROBE: Duration = Duration::from_millis(250);
 const PROBE_FILE: &str = ".write-probe";
 
 /// Overwrites one byte in place and flushes it.
@@ -35,7 +37,9 @@ fn probe(directory: &Path) -> io::Result<()> {
     let written =
         rustix::fs::open(directory.join(PROBE_FILE), flags, Mode::RUSR | Mode::WUSR).and_then(|file| {
             rustix::io::pwrite(&file, b"\n", 0)?;
-            rustix::fs::fdatasync(&file)
+            std::fs::File::from(file)
+                .sync_data()
+                .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
         });
     match written {
         // A full disk is reported by its free space, and a lack of descriptors is not the disk's fault.
@@ -58,6 +62,20 @@ struct DiskSampler {
     every: Duration,
 }
 
+/// The timing of one disk's probes. It has its own lock, so that it can be read while a probe hangs.
+#[derive(Default)]
+struct ProbeTiming {
+    began: Option<Instant>,
+    last: Duration,
+    is_wanted: bool,
+}
+
+impl ProbeTiming {
+    fn wait(&self) -> Duration {
+        self.began.map_or(self.last, |began| began.elapsed().max(self.last))
+    }
+}
+
 struct MonitoredDisk {
     place: MonitoredDirectory,
     way: DiskSampler,
@@ -67,11 +85,20 @@ struct MonitoredDisk {
     /// Probes in a row that failed.
     failed_probes: u32,
     total_bytes: u64,
+    timing: Arc<Mutex<ProbeTiming>>,
 }
 
 impl MonitoredDisk {
     fn new(place: MonitoredDirectory, way: DiskSampler) -> MonitoredDisk {
-        MonitoredDisk { place, way, full: 0, samples: 0, failed_probes: 0, total_bytes: 0 }
+        MonitoredDisk {
+            place,
+            way,
+            full: 0,
+            samples: 0,
+            failed_probes: 0,
+            total_bytes: 0,
+            timing: Arc::default(),
+        }
     }
 
     /// Fails after several consecutive failed probes. The first sample, which startup waits for, writes
@@ -80,10 +107,16 @@ impl MonitoredDisk {
         self.samples = self.samples.wrapping_add(1);
         let holds_data =
             self.place.keeps.iter().any(|kept| matches!(kept, DiskContent::Copies | DiskContent::Map));
-        if !holds_data || (self.failed_probes == 0 && !self.samples.is_multiple_of(SAMPLES_PER_PROBE)) {
+        let is_suspect = self.failed_probes > 0 || self.timing.lock().is_wanted;
+        let is_due = is_suspect || self.samples.is_multiple_of(SAMPLES_PER_PROBE);
+        if !holds_data || !is_due {
             return Ok(());
         }
+        let began = Instant::now();
+        self.timing.lock().began = Some(began);
         let written = probe(&self.place.directory);
+        let last = began.elapsed();
+        *self.timing.lock() = ProbeTiming { began: None, last, is_wanted: last >= SLOW_PROBE };
         self.failed_probes = if written.is_ok() { 0 } else { self.failed_probes.saturating_add(1) };
         if self.failed_probes >= CONFIRMING_SAMPLES { written } else { Ok(()) }
     }
@@ -117,6 +150,7 @@ impl MonitoredDisk {
 /// Samples disks until it is dropped.
 pub struct DiskMonitor {
     seen: Mutex<Vec<DiskReport>>,
+    timings: Vec<Arc<Mutex<ProbeTiming>>>,
     map_fault: OnceLock<watch::Receiver<Option<String>>>,
     /// When a caller first saw the current fault.
     map_fault_since: Mutex<Option<Instant>>,
@@ -135,6 +169,7 @@ impl DiskMonitor {
         seen.iter().filter(|disk| disk.state != DiskState::Healthy).for_each(log_state);
         let disks = Arc::new(DiskMonitor {
             seen: Mutex::new(seen),
+            timings: watched.iter().map(|disk| disk.timing.clone()).collect(),
             map_fault: OnceLock::new(),
             map_fault_since: Mutex::default(),
         });
@@ -174,6 +209,17 @@ impl DiskMonitor {
 
     pub fn reports(&self) -> Vec<DiskReport> {
         self.seen.lock().clone()
+    }
+
+    pub(super) fn flush_wait(&self) -> Duration {
+        self.timings.iter().map(|timing| timing.lock().wait()).max().unwrap_or_default()
+    }
+
+    /// Makes the next sample of each disk a write probe.
+    pub(super) fn probe_soon(&self) {
+        for timing in &self.timings {
+            timing.lock().is_wanted = true;
+        }
     }
 
     fn update(&self, at: usize, now: DiskReport) {
@@ -233,6 +279,12 @@ impl DiskRounds {
 }
 
 impl Agent {
+    /// The age of the flush under way on this node's slowest data disk, or the duration of its last one. The daemon
+    /// times its own flushes, because an instance's may wait for a stopped or throttled process.
+    pub fn flush_wait(&self) -> Duration {
+        self.0.host.flush_wait()
+    }
+
     /// The disks as reported to other nodes. One that cannot store the map counts as failing, so nothing new
     /// is placed there.
     pub fn disks(&self) -> Vec<DiskReport> {
@@ -349,6 +401,18 @@ mod tests {
         let _reader = rustix::fs::open(&fifo, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).unwrap();
         std::fs::remove_file(&fifo).unwrap();
         until(&disks, 0, false).await;
+    }
+
+    #[test]
+    fn a_wanted_probe_is_timed_at_the_next_sample() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut watched =
+            MonitoredDisk::new(data_place(directory.path()), DiskSampler { ask: DiskSpace::of, every: FAST });
+        watched.sample();
+        assert!(watched.timing.lock().wait().is_zero());
+        watched.timing.lock().is_wanted = true;
+        watched.sample();
+        assert!(!watched.timing.lock().wait().is_zero());
     }
 
     #[test]

@@ -29,6 +29,10 @@ pub trait GateControl: Send + Sync + 'static {
     fn report(&self, database: DatabaseId) -> (GateReport, u32);
     /// A number that changes with every request. `None` while one is in flight.
     fn uses(&self, database: DatabaseId) -> Option<u64>;
+    /// Whether a client has waited for a new backend since the last call.
+    fn take_slow_login(&self, _database: DatabaseId) -> bool {
+        false
+    }
     /// Asks the ring for lease grants now, because a gate has just opened.
     fn renew_leases(&self);
 }

@@ -5,7 +5,7 @@
 
 use crate::decide::repair_order::ReplicaFault;
 use crate::instance::{
-    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+    Bootstrap, Instance, InstanceError, InstanceProgress, InstanceWaits, PostmasterState, Promotion, StopMode,
 };
 use crate::tunnel::{DownstreamStatus, Route};
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, Lsn, Position, ReplicaId};
@@ -41,6 +41,16 @@ pub trait ReplicaHost: Send + Sync + 'static {
     /// The latest sample of each disk.
     fn disks(&self) -> Vec<DiskReport> {
         Vec::new()
+    }
+    /// The age of the flush under way on the slowest disk, or the duration of its last one.
+    fn flush_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+    /// Has that measured soon, because an instance waits for a flush.
+    fn probe_disks(&self) {}
+    /// See [`crate::decide::Timers::patience`].
+    fn patience(&self) -> Duration {
+        Duration::ZERO
     }
     /// Why the node's copy of the partition map cannot be written, while it cannot.
     fn map_fault(&self) -> Option<String> {
@@ -108,6 +118,10 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     ) -> Result<Lsn, InstanceError>;
     async fn checkpoint(&self) -> Result<(), InstanceError>;
 
+    /// Runs no query.
+    fn waits(&self) -> InstanceWaits {
+        InstanceWaits::default()
+    }
     /// See [`Instance::may_be_restored`].
     fn may_be_restored(&self) -> bool {
         false
@@ -175,6 +189,16 @@ pub trait StandbyTunnel: Send + Sync + 'static {
     fn attach_rewind(&self, _route: Route) {}
     async fn cut(&self);
     async fn cut_older(&self, epoch: Epoch);
+    /// The bytes received over all streams, if the standby has flushed its WAL and asks for more.
+    fn awaited_wal(&self) -> Option<u64> {
+        None
+    }
+    /// Ends the walreceiver's stream unless bytes still arrive. The route, base backups and rewinds stay.
+    fn reconnect(&self) {}
+    /// How long the standby has had WAL without flushing any.
+    fn flush_wait(&self) -> Duration {
+        Duration::ZERO
+    }
     fn status(&self) -> DownstreamStatus;
     fn watch(&self) -> watch::Receiver<Option<Epoch>>;
     async fn stop(&self);
@@ -216,6 +240,10 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     }
     /// The replicas that are connected to the primary here.
     fn followers(&self, _database: DatabaseId) -> BTreeSet<ReplicaId> {
+        BTreeSet::new()
+    }
+    /// The replicas that have had a stream in the current term, and have none now.
+    fn disconnected(&self, _database: DatabaseId) -> BTreeSet<ReplicaId> {
         BTreeSet::new()
     }
     /// Changes when the followers of any database may have changed.

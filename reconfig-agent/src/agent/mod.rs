@@ -18,6 +18,8 @@ pub mod host;
 mod lease;
 mod orders;
 mod postgres_host;
+mod progress;
+mod progress_meter;
 mod promise;
 mod pulse;
 mod quorum_checks;
@@ -256,6 +258,9 @@ impl RequestHandler for Agent {
             IncomingAgent::Anchor { primary, standby, request, reply } => {
                 let answer = self.answer_standby(from, primary, standby, request).await;
                 reply.with(answer.map(Replied::into_response).map_err(|error| error.to_string()))
+            }
+            IncomingAgent::CheckTunnel { standby, term, reply } => {
+                reply.with(self.answer_tunnel_check(from, standby, term))
             }
             IncomingAgent::Doubt { node, reply } => {
                 if let Some(coordinator) = self.0.coordinator.get() {

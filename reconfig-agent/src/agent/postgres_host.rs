@@ -16,6 +16,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 pub struct HostConfig {
@@ -134,6 +135,18 @@ impl ReplicaHost for PostgresHost {
 
     fn disks(&self) -> Vec<DiskReport> {
         self.config.disks.reports()
+    }
+
+    fn flush_wait(&self) -> Duration {
+        self.config.disks.flush_wait()
+    }
+
+    fn probe_disks(&self) {
+        self.config.disks.probe_soon();
+    }
+
+    fn patience(&self) -> Duration {
+        self.config.limits.patience
     }
 
     fn lasting_map_fault(&self) -> Option<String> {

@@ -19,6 +19,10 @@ pub struct ReplicaPulse {
     pub is_streaming: bool,
     /// When it last granted a primary a lease.
     pub granted_at: Option<BootTime>,
+    /// See [`quorate_model::ReplicaDetails::quorum_wait_ms`].
+    pub quorum_wait_ms: u64,
+    /// See [`quorate_model::ReplicaDetails::backend_wait_ms`].
+    pub backend_wait_ms: u64,
 }
 
 impl Agent {
@@ -35,7 +39,16 @@ impl Agent {
             let followers =
                 if leads { self.0.upstreams.followers(replica.database) } else { BTreeSet::new() };
             let is_streaming = replica.downstream.status().streaming.is_some();
-            let pulse = ReplicaPulse { leads, followers, is_disk_unwritable, is_streaming, granted_at };
+            let progress = replica.progress_reading();
+            let pulse = ReplicaPulse {
+                leads,
+                followers,
+                is_disk_unwritable,
+                is_streaming,
+                granted_at,
+                quorum_wait_ms: progress.quorum_wait_ms,
+                backend_wait_ms: progress.backend_wait_ms,
+            };
             pulses.insert(replica.database, pulse);
         }
         pulses

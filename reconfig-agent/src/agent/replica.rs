@@ -2,6 +2,7 @@
 
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
+use crate::agent::progress_meter::{ProgressMeter, ProgressReading};
 use crate::agent::source_failures::SourceFailures;
 use crate::decide::repair_order::RepairHistory;
 use crate::decide::replay::ReplayFault;
@@ -38,6 +39,8 @@ pub struct LocalReplica {
     /// Starts in a row whose postmaster ended before it answered.
     pub failed_starts: AtomicU32,
     pub logical: super::slot_state::LogicalSlots,
+    /// The meter of the latest term in which it was the primary.
+    pub progress: Mutex<Option<(Epoch, ProgressMeter)>>,
 }
 
 /// Guarded by one briefly held lock, so that a fence and an attach cannot interleave.
@@ -194,12 +197,22 @@ impl LocalReplica {
             wake: Notify::new(),
             failed_starts: AtomicU32::new(0),
             logical: Default::default(),
+            progress: Mutex::default(),
         }
     }
 
     /// Hold the guard only briefly: the ring's thread takes this lock too.
     pub fn state(&self) -> MutexGuard<'_, LocalState> {
         self.state.lock()
+    }
+
+    /// Only a replica that leads has any waits.
+    pub fn progress_reading(&self) -> ProgressReading {
+        let leading = self.state().leading;
+        match &*self.progress.lock() {
+            Some((term, meter)) if leading == Some(*term) => meter.reading(),
+            _ => ProgressReading::default(),
+        }
     }
 
     pub fn set_run(&self, run: RunState) {

@@ -44,6 +44,7 @@ impl Agent {
     async fn sample(&self, round: u64) -> TaskResult {
         let began = Instant::now();
         let replicas = self.replicas();
+        self.measure_progress(&replicas);
         let due = replicas.iter().filter(|replica| {
             let rounds = if self.is_idle(replica) {
                 IDLE_ROUNDS
@@ -142,6 +143,10 @@ impl Agent {
             (report.gate, report.sessions) = self.gates().report(replica.database);
         }
         if leads {
+            let progress = replica.progress_reading();
+            report.details.quorum_wait_ms = progress.quorum_wait_ms;
+            report.details.backend_wait_ms = progress.backend_wait_ms;
+            report.details.is_stalled = progress.is_stalled;
             report.details.sleep_offer = self.standing_offer(replica);
             match &replica.state().sleep {
                 SleepReadiness::KeptAwake(why) => report.details.kept_awake_by = Some(why.clone()),

@@ -116,10 +116,9 @@ impl InstanceError {
         }
     }
 
-    /// Whether a healthy instance can return this error: too many connections (53300), starting or stopping
-    /// (57P03), session terminated (57P01).
+    /// Whether a healthy instance can return this error: too many connections (53300), session terminated (57P01).
     pub(super) fn is_busy(&self) -> bool {
-        matches!(self, InstanceError::Sql { sqlstate, .. } if matches!(sqlstate.as_str(), "53300" | "57P03" | "57P01"))
+        matches!(self, InstanceError::Sql { sqlstate, .. } if matches!(sqlstate.as_str(), "53300" | "57P01"))
     }
 
     /// Refused because it starts or stops (57P03).

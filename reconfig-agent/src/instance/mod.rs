@@ -76,6 +76,7 @@ mod unusable;
 mod user;
 mod vacuum;
 mod version;
+mod waits;
 mod wal_directory;
 mod wal_receiver;
 mod wal_scan;
@@ -108,6 +109,7 @@ pub use slots::PrimaryCheck;
 pub use tenant_users::TenantUsers;
 pub use user::{OsUser, UserError};
 pub use version::Version;
+pub use waits::InstanceWaits;
 
 use crate::tunnel::{StandbyStatus, WalSource};
 use parking_lot::Mutex;

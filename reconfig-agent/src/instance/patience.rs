@@ -53,7 +53,7 @@ impl Asked {
         wait(deadline..STARVED_LIMIT, answer, || self.is_ready_to_run()).await
     }
 
-    fn is_ready_to_run(&self) -> bool {
+    pub fn is_ready_to_run(&self) -> bool {
         if orphan::is_stopped(self.postmaster) {
             return false;
         }

@@ -10,6 +10,8 @@ use super::server_log::{LOG_LIMIT_BYTES, ServerLog, free_start_of_log};
 use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
 use super::{Inner, Instance, files, orphan, spawn};
+use parking_lot::Mutex;
+use quorate_model::Lsn;
 use quorate_tasks::{Task, begin_run, spawn_once, waiting};
 use renewal::{OutwardSigns, SessionRenewal};
 use rustix::process::{Pid, PidfdFlags, Signal};
@@ -17,8 +19,8 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::process::Child;
 
@@ -32,6 +34,10 @@ const PROBE_RETRY: Duration = Duration::from_millis(20);
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
 /// How often the probe considers a new session ([`renewal`]).
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// Slow logins of clients make the probe log in at most this often.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
+/// While most nodes are slow, an instance may fail its probes for this much longer.
+const OVERLOAD_PATIENCE: Duration = Duration::from_secs(30);
 /// Read back from the log's end to say why the postmaster ended.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
 
@@ -65,12 +71,27 @@ impl PostmasterState {
     }
 }
 
+/// What the probe and the agent tell each other.
+#[derive(Default)]
+pub struct ProbeExchange {
+    pub flushed: Lsn,
+    /// Since when a process has waited for `flushed` to advance.
+    pub flush_since: Option<Instant>,
+    /// Since when the probe has tried to log in, over all its attempts.
+    pub login_since: Option<Instant>,
+    pub is_login_wanted: bool,
+    pub is_overloaded: bool,
+}
+
 /// A child postmaster that has not been reaped. The pidfd protects against pid reuse.
 pub struct PostmasterProcess {
-    pid: u32,
+    pub pid: u32,
     descriptor: OwnedFd,
     /// Whether the daemon requested the exit.
     pub stopping: AtomicBool,
+    pub probe: Mutex<ProbeExchange>,
+    /// Why the daemon has ended it as failed.
+    failure: OnceLock<&'static str>,
 }
 
 impl PostmasterProcess {
@@ -82,12 +103,26 @@ impl PostmasterProcess {
         };
         let descriptor =
             open().map_err(|source| InstanceError::Spawn { program: "postgres".to_owned(), source })?;
-        Ok(PostmasterProcess { pid, descriptor, stopping: AtomicBool::new(false) })
+        Ok(PostmasterProcess {
+            pid,
+            descriptor,
+            stopping: AtomicBool::new(false),
+            probe: Mutex::default(),
+            failure: OnceLock::new(),
+        })
     }
 
     pub fn signal(&self, signal: Signal) {
         // It may have exited, which the watcher reports.
         let _ = rustix::process::pidfd_send_signal(&self.descriptor, signal);
+    }
+
+    /// Ends it in a way that counts as a crash, unless the daemon is stopping it already.
+    pub fn fail(&self, signal: Signal, why: &'static str) {
+        if !self.stopping.load(Ordering::Acquire) {
+            self.failure.get_or_init(|| why);
+            self.signal(signal);
+        }
     }
 
     fn is_stopped(&self) -> bool {
@@ -178,6 +213,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     let at = Instant::now();
     let last_words =
         || super::unusable::last_words(&end_of_log(&inner.paths.log, log_from, LOG_TAIL_BYTES)?, pid);
+    let failure = failure.or_else(|| postmaster.failure.get().copied().map(str::to_owned));
     let reason = match failure.or_else(|| last_words().filter(|_| !was_killed)) {
         Some(words) => format!("{status}: {words}"),
         None => status,
@@ -200,6 +236,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
     inner.remember_parameters();
     let mut answered = Instant::now();
     let (mut looked, mut is_standby) = (Instant::now(), false);
+    let mut login_probed = Instant::now();
     let mut renewal = SessionRenewal::new(pid);
     let mut stall = Stall::default();
     let mut refused_since: Option<Instant> = None;
@@ -221,13 +258,25 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
             }
             spawn_once("instance.admit_roles", admit_new_roles(inner.clone()));
         }
-        let answer = match postmaster.is_stopped() {
+        if login_probed.elapsed() >= LOGIN_INTERVAL
+            && std::mem::take(&mut postmaster.probe.lock().is_login_wanted)
+        {
+            login_probed = Instant::now();
+            session = None;
+        }
+        if session.is_none() {
+            postmaster.probe.lock().login_since.get_or_insert_with(Instant::now);
+        }
+        let is_stopped = postmaster.is_stopped();
+        let answer = match is_stopped {
             true => None,
-            false => asked.answer(PROBE_DEADLINE, answer(&inner.paths.sockets, &mut session, &asked)).await,
+            false => asked.answer(PROBE_DEADLINE, answer(inner, postmaster, &mut session, &asked)).await,
         };
         is_standby = matches!(answer, Some(Ok(None))) && session.is_some();
         if answer.is_none() {
             session = None;
+        } else {
+            postmaster.probe.lock().login_since = None;
         }
         let (progress, refusal) = match &answer {
             Some(Ok(progress)) => (*progress, None),
@@ -237,6 +286,14 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         refused_since = refusal.is_some().then(|| refused_since.unwrap_or_else(Instant::now));
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
         *inner.refusal.lock() = refusal.filter(|_| lasts);
+        let flush_since = match (progress, &session) {
+            (Some(progress), Some(session)) => {
+                postmaster.probe.lock().flushed = progress.flushed;
+                stall.observe(progress, session).await
+            }
+            _ => None,
+        };
+        postmaster.probe.lock().flush_since = flush_since;
         let writes = match progress {
             Some(progress) => stall.writes(progress, pid, &inner.paths.sockets).await,
             None => !stall.is_known(),
@@ -245,7 +302,9 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         if answers {
             answered = Instant::now();
         }
-        let is_excused = answered.elapsed() < inner.limits.patience;
+        let may_be_slow = !is_stopped && postmaster.probe.lock().is_overloaded;
+        let allowance = if may_be_slow { OVERLOAD_PATIENCE } else { Duration::ZERO };
+        let is_excused = answered.elapsed() < inner.limits.patience + allowance;
         let now = if answers || is_excused {
             PostmasterState::Running { pid }
         } else {
@@ -277,7 +336,8 @@ async fn admit_new_roles(inner: Arc<Inner>) {
 /// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
 /// error with which a non-busy instance refuses sessions.
 async fn answer(
-    sockets: &Path,
+    inner: &Inner,
+    postmaster: &PostmasterProcess,
     kept: &mut Option<SqlSession>,
     asked: &Asked,
 ) -> Result<Option<LogProgress>, String> {
@@ -286,7 +346,7 @@ async fn answer(
             Some(session) if !session.is_closed() => Ok(session),
             _ => {
                 asked.begin_login();
-                SqlSession::open(sockets, SqlPurpose::Quick).await
+                SqlSession::open(&inner.paths.sockets, SqlPurpose::Quick).await
             }
         };
         let outcome = match session {
@@ -300,10 +360,22 @@ async fn answer(
                 return Ok(LogProgress::read(&row));
             }
             Err(e) if e.is_busy() => return Ok(None),
+            Err(e) if e.is_not_ready() && is_shutting_down(inner, postmaster).await => {
+                // A smart shutdown waits for every session, and a fast one would end quorum waits and expose their
+                // commits. An immediate one does neither (safety:stable-reads).
+                postmaster.fail(Signal::QUIT, "it began a shutdown that the daemon did not order");
+                return Ok(None);
+            }
             Err(InstanceError::Sql { message, .. }) => return Err(message),
             Err(_) => tokio::time::sleep(PROBE_RETRY).await,
         }
     }
+}
+
+/// A postmaster also refuses sessions after a backend's crash. It then exits by itself, and logs the reason.
+async fn is_shutting_down(inner: &Inner, postmaster: &PostmasterProcess) -> bool {
+    postmaster.stopping.load(Ordering::Acquire)
+        || startup_probe::has_status(inner, postmaster.pid, "stopping").await
 }
 
 /// Ends the postmaster and everything below it within `deadline`, plus what killing takes.

@@ -1,8 +1,9 @@
 //! Detects a primary whose WAL flushes stall.
 //!
 //! On a hung disk queries still succeed while commits wait forever. The symptom is unflushed WAL with a
-//! constant flush LSN. An open transaction looks the same, so the daemon then tries a small commit, and the
-//! instance counts as hung only if that times out. An idle database is never written to.
+//! constant flush LSN. An open transaction looks the same, so it is a wait only while some process waits for WAL.
+//! The instance counts as hung only if a small commit of the daemon times out as well. An idle database is
+//! never written to.
 
 use super::error::InstanceError;
 use super::patience::Asked;
@@ -25,12 +26,17 @@ pub fn backend_of(row: &SqlRow) -> Option<u32> {
 const SUSPECT_AFTER: Duration = Duration::from_millis(800);
 /// The deadline of the probe commit.
 const WRITE_DEADLINE: Duration = Duration::from_millis(2_000);
+/// The same behind another process, which has waited for the rest of both limits already.
+const LATE_WRITE_DEADLINE: Duration = Duration::from_millis(300);
+const WAITERS: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
+    WHERE wait_event_type IN ('IO', 'LWLock') AND wait_event ~* '^wal(write|sync|init|insert|buf)')";
+const WAITERS_DEADLINE: Duration = Duration::from_millis(250);
 
 /// How far a primary's WAL is: `flushed <= inserted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogProgress {
     inserted: Lsn,
-    flushed: Lsn,
+    pub flushed: Lsn,
 }
 
 impl LogProgress {
@@ -45,6 +51,9 @@ pub struct Stall {
     still: Option<(Lsn, Instant)>,
     /// The flush LSN at which a probe commit timed out.
     stalled_at: Option<Lsn>,
+    sampled_at: Option<Instant>,
+    waiting_since: Option<Instant>,
+    needs_commit: bool,
 }
 
 impl Stall {
@@ -53,13 +62,29 @@ impl Stall {
         self.stalled_at.is_some()
     }
 
-    /// Whether WAL reaches the disk. Tries a commit if `progress` looks suspect.
+    /// Takes a sample. Returns since when a process has waited for the flush position to advance.
+    pub async fn observe(&mut self, progress: LogProgress, session: &SqlSession) -> Option<Instant> {
+        let now = Instant::now();
+        let previous = self.sampled_at.replace(now);
+        self.needs_commit = self.is_suspect(progress, now);
+        let stands = self.still.is_some_and(|(_, since)| since < now);
+        let waits = stands && has_waiters(session).await.unwrap_or(self.waiting_since.is_some());
+        self.waiting_since = self.waiting_since.or(previous).filter(|_| waits);
+        self.waiting_since
+    }
+
+    /// Whether WAL reaches the disk. Tries a commit if the last sample, `progress`, looked suspect.
     pub async fn writes(&mut self, progress: LogProgress, postmaster: u32, sockets: &Path) -> bool {
-        if !self.is_suspect(progress, Instant::now()) {
+        // No samples are taken during the commit, so it comes late if another process tries the disk already.
+        let is_early = self
+            .waiting_since
+            .is_some_and(|since| since.elapsed() + LATE_WRITE_DEADLINE < SUSPECT_AFTER + WRITE_DEADLINE);
+        if !self.needs_commit || is_early {
             return self.stalled_at.is_none();
         }
+        let deadline = if self.waiting_since.is_some() { LATE_WRITE_DEADLINE } else { WRITE_DEADLINE };
         let asked = Asked::for_write(postmaster);
-        match asked.answer(WRITE_DEADLINE, write(sockets, &asked)).await {
+        match asked.answer(deadline, write(sockets, &asked)).await {
             // An error is not a stall; other checks detect it.
             Some(_) => self.still = None,
             None => self.stalled_at = Some(progress.flushed),
@@ -87,6 +112,11 @@ impl Stall {
             }
         }
     }
+}
+
+async fn has_waiters(session: &SqlSession) -> Option<bool> {
+    let row = tokio::time::timeout(WAITERS_DEADLINE, session.row("looking for WAL waits", WAITERS)).await;
+    row.ok()?.ok()?.is_true(0).ok()
 }
 
 /// A commit that waits only for the local disk. If it is cancelled, the backend exits when it can.

@@ -109,6 +109,10 @@ impl ReplicationParser {
         self.shipped.is_some_and(|shipped| flushed >= Some(shipped))
     }
 
+    pub fn is_between_messages_of_primary(&self) -> bool {
+        self.from_primary.at_boundary()
+    }
+
     /// Whether the tunnel may insert a message to the primary here.
     pub fn is_between_messages_of_standby(&self) -> bool {
         self.from_standby.at_boundary()

@@ -45,6 +45,8 @@ pub trait RelayObserver: Send + Unpin {
     }
     /// Reports the size of one read from the primary.
     fn read_from_primary(&mut self, _bytes: usize) {}
+    /// Reports whether the standby's side has all that was read, and that ends inside a message.
+    fn set_mid_message(&mut self, _is_mid_message: bool) {}
     /// Everything received from the standby so far was handed to the primary's side.
     fn delivered_to_primary(&mut self) {}
 }
@@ -245,6 +247,7 @@ where
         if upward.delivered {
             observer.delivered_to_primary();
         }
+        observer.set_mid_message(down.is_idle() && !tap.is_between_messages_of_primary());
         traffic.count(downward.wrote, upward.wrote);
         Ok(downward.read + downward.wrote + upward.read + upward.wrote > 0)
     }

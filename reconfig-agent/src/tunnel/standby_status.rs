@@ -6,7 +6,7 @@ use super::relay::RelayObserver;
 use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -24,6 +24,12 @@ pub struct StandbyStatus {
     last_heard: AtomicU64,
     /// Since when the standby has had unflushed WAL without progress. Encoded like the previous field.
     behind_since: AtomicU64,
+    /// When the standby last connected. Encoded likewise.
+    last_connected: AtomicU64,
+    /// The bytes of all its streams.
+    received_bytes: AtomicU64,
+    /// The standby waits for the rest of a message, and can flush none of it until then.
+    is_mid_message: AtomicBool,
     /// Consecutive streams that the current primary ended because the requested WAL is gone.
     refused: AtomicU32,
     began: Instant,
@@ -42,6 +48,9 @@ impl Default for StandbyStatus {
             shipped: AtomicU64::new(0),
             last_heard: AtomicU64::new(0),
             behind_since: AtomicU64::new(0),
+            last_connected: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            is_mid_message: AtomicBool::new(false),
             refused: AtomicU32::new(0),
             began: Instant::now(),
             held: AtomicU32::new(0),
@@ -77,6 +86,14 @@ impl StandbyStatus {
         self.at(&self.last_heard)
     }
 
+    pub(super) fn last_connected(&self) -> Option<Instant> {
+        self.at(&self.last_connected)
+    }
+
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
+    }
+
     fn at(&self, moment: &AtomicU64) -> Option<Instant> {
         let nanos = moment.load(Ordering::Acquire).checked_sub(1)?;
         Some(self.began + Duration::from_nanos(nanos))
@@ -88,7 +105,7 @@ impl StandbyStatus {
 
     /// How long the standby has had WAL to flush without making progress, across reconnects.
     pub fn stalled_for(&self) -> Option<Duration> {
-        let since = self.at(&self.behind_since)?;
+        let since = self.at(&self.behind_since).filter(|_| !self.is_mid_message.load(Ordering::Acquire))?;
         // A hung standby reads nothing, so nothing arrives from its primary either, but the stream stays
         // open.
         let has_primary =
@@ -116,6 +133,7 @@ impl StandbyStatus {
 
     /// Counts a waiting connection until the guard is dropped.
     pub fn hold(self: &Arc<Self>) -> HeldConnection {
+        self.last_connected.store(self.now(), Ordering::Release);
         self.held.fetch_add(1, Ordering::AcqRel);
         super::telemetry::held().increment(1.0);
         HeldConnection(self.clone())
@@ -180,6 +198,7 @@ pub struct StatusWriter {
     epoch: Epoch,
     purpose: TunnelPurpose,
     streaming: bool,
+    is_mid_message: bool,
 }
 
 impl StatusWriter {
@@ -190,7 +209,7 @@ impl StatusWriter {
         epoch: Epoch,
         purpose: TunnelPurpose,
     ) -> StatusWriter {
-        StatusWriter { status, stream, epoch, purpose, streaming: false }
+        StatusWriter { status, stream, epoch, purpose, streaming: false, is_mid_message: false }
     }
 
     fn stop(&mut self) {
@@ -225,6 +244,23 @@ impl RelayObserver for StatusWriter {
         }
     }
 
+    fn read_from_primary(&mut self, bytes: usize) {
+        if self.streaming {
+            self.status.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        // On a slow link, one message takes seconds.
+        if self.is_mid_message {
+            self.status.last_heard.store(self.status.now(), Ordering::Release);
+        }
+    }
+
+    fn set_mid_message(&mut self, is_mid_message: bool) {
+        let is_mid_message = is_mid_message && self.streaming;
+        if std::mem::replace(&mut self.is_mid_message, is_mid_message) != is_mid_message {
+            self.status.is_mid_message.store(is_mid_message, Ordering::Release);
+        }
+    }
+
     fn filters_reports(&self) -> bool {
         self.purpose == TunnelPurpose::Stream
     }
@@ -232,6 +268,12 @@ impl RelayObserver for StatusWriter {
 
 impl Drop for StatusWriter {
     fn drop(&mut self) {
+        // The standby owes no flush for a message that never arrived in full.
+        if self.is_mid_message {
+            self.status.shipped.store(0, Ordering::Release);
+            self.status.behind_since.store(0, Ordering::Release);
+            self.set_mid_message(false);
+        }
         self.stop();
     }
 }
@@ -239,6 +281,18 @@ impl Drop for StatusWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_standby_owes_no_flush_for_half_a_message() {
+        let status = Arc::new(StandbyStatus::default());
+        let mut writer = StatusWriter::new(status.clone(), 0, Epoch::default(), TunnelPurpose::Stream);
+        writer.on_event(ReplicationEvent::Received { end: Lsn(9), shipped: Some(Lsn(9)) });
+        assert!(status.stalled_for().is_some());
+        writer.set_mid_message(true);
+        assert_eq!(status.stalled_for(), None);
+        drop(writer);
+        assert_eq!(status.stalled_for(), None);
+    }
 
     #[test]
     fn streaming_begins_with_the_first_byte_heard_and_ends_with_the_stream() {

@@ -2,7 +2,8 @@
 
 use crate::agent::host::{PrimaryTunnels, ReplicaInstance, StandbyTunnel};
 use crate::instance::{
-    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, SeedOptions, StopMode,
+    Bootstrap, Instance, InstanceError, InstanceProgress, InstanceWaits, PostmasterState, Promotion,
+    SeedOptions, StopMode,
 };
 use crate::tunnel::{Downstream, DownstreamStatus, Route, Upstreams};
 use quorate_model::{DatabaseId, Epoch, Lsn, Position, ReplicaId};
@@ -103,6 +104,10 @@ impl ReplicaInstance for Instance {
         Instance::checkpoint(self).await
     }
 
+    fn waits(&self) -> InstanceWaits {
+        Instance::waits(self)
+    }
+
     fn unusable_reason(&self) -> Option<String> {
         Instance::unusable_reason(self)
     }
@@ -174,6 +179,18 @@ impl StandbyTunnel for Downstream {
         Downstream::cut_older(self, epoch).await;
     }
 
+    fn awaited_wal(&self) -> Option<u64> {
+        Downstream::awaited_wal(self)
+    }
+
+    fn reconnect(&self) {
+        Downstream::reconnect(self);
+    }
+
+    fn flush_wait(&self) -> Duration {
+        self.standby_status().stalled_for().unwrap_or_default()
+    }
+
     fn status(&self) -> DownstreamStatus {
         Downstream::status(self)
     }
@@ -233,6 +250,11 @@ impl PrimaryTunnels for Upstreams {
 
     fn followers(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
         Upstreams::followers(self, database)
+    }
+
+    fn disconnected(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
+        let flushes = Upstreams::flushes(self, database);
+        flushes.into_iter().filter(|(_, flush)| !flush.streaming).map(|(replica, _)| replica).collect()
     }
 
     fn follower_changes(&self) -> watch::Receiver<()> {

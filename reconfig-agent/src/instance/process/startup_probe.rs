@@ -68,12 +68,16 @@ async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSessio
 }
 
 async fn is_ready(inner: &Inner, pid: u32) -> bool {
+    has_status(inner, pid, "ready").await
+}
+
+pub async fn has_status(inner: &Inner, pid: u32, status: &str) -> bool {
     let path = inner.paths.data.join("postmaster.pid");
     let text = quorate_tasks::spawn_blocking(move || no_links::read_text(&path).unwrap_or_default());
     let text = text.await.unwrap_or_default();
     let line = |number: usize| text.lines().nth(number - 1).map(str::trim);
     // The file may still be that of a crashed predecessor.
-    line(1) == Some(&pid.to_string()) && line(8) == Some("ready")
+    line(1) == Some(&pid.to_string()) && line(8) == Some(status)
 }
 
 async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> Infallible {

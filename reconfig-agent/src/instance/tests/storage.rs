@@ -145,6 +145,7 @@ async fn a_primary_whose_log_does_not_get_to_the_disk_is_hung() {
     );
     println!("TIMING stalled log noticed: {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
     assert!(!commit.is_finished());
+    eventually("the wait is measured", || async { !primary.waits().flush.is_zero() }).await;
     let other = connect(&primary, "app").await;
     assert_eq!(value(&other, "SELECT 1").await, "1", "queries are answered all the while");
     drop(disk);

@@ -38,6 +38,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(2);
 /// Pause after a failed accept (out of file descriptors), so that it does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// A stream that has begun or carried bytes within this time is alive.
+const ALIVE_FOR: Duration = Duration::from_millis(500);
+
 /// Where the primary is.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Route {
@@ -190,6 +193,30 @@ impl Downstream {
             .await;
     }
 
+    /// The bytes received over all streams, if the standby has flushed its WAL and asks for more.
+    pub fn awaited_wal(&self) -> Option<u64> {
+        let status = &self.shared.status;
+        let is_connected =
+            self.shared.streams.lock().values().any(|open| open.purpose == TunnelPurpose::Stream);
+        // A walreceiver that the primary refuses exits, and the next one follows at once.
+        let asks = is_connected || is_recent(status.last_connected());
+        (asks && status.stalled_for().is_none() && !status.is_wal_gone()).then(|| status.received_bytes())
+    }
+
+    /// Ends a silent stream of WAL, so that the standby opens a new one. The route, base backups and rewinds stay.
+    pub fn reconnect(&self) {
+        let DownstreamState { database, replica, status, streams, .. } = &*self.shared;
+        // An attempt to connect has its own time limits.
+        if status.held() > 0 || is_recent(status.last_heard().max(status.last_connected())) {
+            return;
+        }
+        for open in streams.lock().values().filter(|open| open.purpose == TunnelPurpose::Stream) {
+            open.stream.cut();
+            telemetry::cut(TunnelEnd::Downstream, 1);
+            tracing::info!(%database, %replica, "a silent tunnel reconnects");
+        }
+    }
+
     pub fn status(&self) -> DownstreamStatus {
         let ledger = &self.shared.status;
         DownstreamStatus {
@@ -230,6 +257,10 @@ impl Downstream {
             let _ = fs::remove_file(&self.socket);
         }
     }
+}
+
+fn is_recent(moment: Option<Instant>) -> bool {
+    moment.is_some_and(|at| at.elapsed() < ALIVE_FOR)
 }
 
 impl Drop for Downstream {
