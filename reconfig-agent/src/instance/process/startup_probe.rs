@@ -53,7 +53,9 @@ async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSessio
             match within("probe", CONNECT_DEADLINE, connect).await {
                 Ok(session) => return session,
                 Err(error) if is_ready(inner, pid).await => {
-                    let is_refusal = matches!(error, InstanceError::Sql { .. }) && !error.is_busy();
+                    let is_refusal = matches!(error, InstanceError::Sql { .. })
+                        && !error.is_busy()
+                        && !error.is_not_ready();
                     refused_since = is_refusal.then(|| refused_since.unwrap_or_else(Instant::now));
                     let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
                     *inner.refusal.lock() = lasts.then(|| error.to_string());
