@@ -62,6 +62,13 @@ tests:
       - { expr: 'count(ALERTS{alertname="QuorateNodeDown",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
   - interval: 1m
     input_series:
+      - { series: 'quorate_node_verdicts{job="q",verdict="ok"}', values: 3x30 2x30 }
+      - { series: 'quorate_node_verdicts{job="q",verdict="disk"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateNodeFaulty",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateNodeFaulty",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
       - { series: 'quorate_database_recent_failovers{job="q",server="s",database="d"}', values: 3x30 4x30 }
     promql_expr_test:
       - { expr: 'count(ALERTS{alertname="QuorateFlapping",alertstate="firing"})', eval_time: 29m }

@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: "A node is down"
           action: "quorate status"
+      - alert: QuorateNodeFaulty
+        expr: max by (job) (quorate_node_verdicts{verdict!="ok"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node has a faulty link or disk"
+          action: "quorate status"
       - alert: QuorateFlapping
         expr: max by (job, server, database) (quorate_database_recent_failovers) > 3
         labels: { severity: warning }

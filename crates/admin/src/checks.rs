@@ -1,11 +1,12 @@
 //! Evaluates what the nodes have found out about their machines and the ways between them. Pure.
 
-use crate::inspection::{Examination, Vitals};
+use crate::inspection::{Examination, ProbedLinks, Vitals};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::survey::of_missing_backups;
+use crate::verdicts::describe_link;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
-use quorate_model::{Command, NodeId, PartitionMap};
+use quorate_model::{BrokenLink, Command, LinkFault, NodeId, PartitionMap};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -215,6 +216,39 @@ fn ports(map: &PartitionMap, found: &NodeFindings) -> [DoctorCheck; 2] {
     ]
 }
 
+/// A finding's subject is the end that has more broken links.
+pub(crate) fn full_packets(map: &PartitionMap, probed: &BTreeMap<NodeId, ProbedLinks>) -> DoctorCheck {
+    let mut broken = Vec::new();
+    let mut counts = BTreeMap::<NodeId, usize>::new();
+    let mut passed = 0;
+    for (from, links) in probed {
+        for (to, fault) in links {
+            match *fault {
+                None => passed += 1,
+                // The check `nodes` reports a silent node.
+                Some(LinkFault::NoAnswer) if !probed.contains_key(to) => {}
+                Some(fault) => {
+                    broken.push(BrokenLink { from: *from, to: *to, fault });
+                    *counts.entry(*from).or_default() += 1;
+                    *counts.entry(*to).or_default() += 1;
+                }
+            }
+        }
+    }
+    let finding = |link: &BrokenLink| {
+        let node = if counts[&link.from] > counts[&link.to] { link.from } else { link.to };
+        let detail = describe_link(map, link);
+        let kind = match link.fault {
+            LinkFault::NoAnswer => ProblemKind::TcpBlocked { detail: detail.clone() },
+            LinkFault::LargePackets => ProblemKind::LargePacketsLost { detail: detail.clone() },
+            LinkFault::Slow => ProblemKind::LinkSlow { detail: detail.clone() },
+        };
+        DoctorFinding { problem: Problem::new(ProblemSubject::Node(map.name_of(node)), kind), detail }
+    };
+    let fine = format!("{passed} ways pass full-sized packets");
+    DoctorCheck { name: "packets", fine, findings: broken.iter().map(finding).collect() }
+}
+
 fn clocks(map: &PartitionMap, found: &NodeFindings) -> DoctorCheck {
     let off = found.vitals.iter().filter_map(|(node, (asked, vitals))| {
         let behind = asked.start().saturating_sub(vitals.unix_ms);
@@ -295,6 +329,22 @@ fn versions(map: &PartitionMap, cluster: &ProblemSubject, found: &NodeFindings) 
 mod tests {
     use super::*;
     use quorate_model::{Command, NodeRecord};
+
+    #[test]
+    fn lost_packets_are_blamed_on_the_end_that_all_broken_links_share() {
+        let map = PartitionMap::default();
+        let [n1, n2, n3, n4] = [1, 2, 3, 4].map(NodeId);
+        let lost = Some(LinkFault::LargePackets);
+        let probed = BTreeMap::from([
+            (n1, ProbedLinks::from([(n2, lost), (n3, lost)])),
+            (n2, ProbedLinks::from([(n1, lost), (n3, None), (n4, Some(LinkFault::NoAnswer))])),
+        ]);
+        let findings = full_packets(&map, &probed).findings;
+        assert_eq!(findings.len(), 3);
+        for DoctorFinding { problem, .. } in findings {
+            assert_eq!((problem.code(), problem.subject.name()), ("large_packets_lost", map.name_of(n1)));
+        }
+    }
 
     #[test]
     fn each_fault_is_named_and_a_silent_node_is_blamed_once() {

@@ -8,7 +8,8 @@ use quorate_config::token::JoinToken;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::parameters::Parameters;
 use quorate_model::{
-    Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport, SqlError,
+    Command, CommandResult, DatabaseId, DiskReport, NodeId, NodeVerdicts, PartitionMap, ReplicaReport,
+    SqlError,
 };
 use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
@@ -121,7 +122,12 @@ pub trait AdminContext: Send + Sync + 'static {
         None
     }
 
-    /// Nodes that a new replica may be put on: registered, and not suspected.
+    /// Which nodes and links are faulty, as far as this node has learnt.
+    fn verdicts(&self) -> Arc<NodeVerdicts> {
+        Arc::default()
+    }
+
+    /// Nodes that are registered, and not suspected. A new replica's node must also pass its verdict.
     fn usable_nodes(&self) -> BTreeSet<NodeId>;
     /// "leader", "follower", "learner" or "unknown".
     fn raft_role(&self, node: NodeId) -> String;

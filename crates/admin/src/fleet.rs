@@ -32,6 +32,10 @@ pub async fn survey(
     up.extend(reports.keys().filter(|node| map.is_leaving(**node) || map.drain_goal(**node).is_some()));
     let nodes = up.into_iter().map(|node| (node, disks.get(&node).and_then(|all| replica_disk(all))));
     let mut seen = Observations::gather(map, nodes, |replica| by_replica.get(&replica).copied());
+    let verdicts = context.verdicts();
+    for (id, node) in &mut seen.nodes {
+        node.is_faulty = verdicts.fault(*id).is_some();
+    }
     for (id, throttle) in throttles.values().flat_map(|report| &report.databases) {
         if let Some((database, used)) = seen.databases.get_mut(id).zip(throttle.used.get(&Resource::Cpu)) {
             database.millicores = *used;

@@ -1,7 +1,7 @@
 //! What operators can ask a node about itself, through any other. Since 0.7. No answer needs a majority.
 
 use crate::tasks::NodeTasks;
-use quorate_model::{DatabaseId, Extensible, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Extensible, LinkFault, NodeId, ReplicaId};
 use quorate_proxy::{SessionCounts, TrafficByDatabase};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,8 @@ quorate_transport::requests! {
         /// Since 0.10.
         StuckSyncs as InspectStuckSyncs -> BTreeMap<DatabaseId, String> => StuckSyncs,
         Tasks { only_problems: bool } as InspectTasks -> NodeTasks => { tasks = Tasks(Extensible(tasks)) },
+        /// Probes the other nodes with full-sized packets.
+        Links as InspectLinks -> ProbedLinks => Links,
     }
 }
 
@@ -51,7 +53,7 @@ impl Inspection {
             Inspection::Log { .. }
             | Inspection::Tasks { only_problems: false }
             | Inspection::UnloggedTables(_) => Duration::from_secs(3),
-            Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
+            Inspection::Examine { .. } | Inspection::Links | Inspection::Files => Duration::from_secs(10),
         }
     }
 }
@@ -72,7 +74,11 @@ pub enum Inspected {
     /// The databases that do not follow their servers' roles, each with the reason.
     StuckSyncs(BTreeMap<DatabaseId, String>),
     Tasks(Extensible<NodeTasks>),
+    Links(ProbedLinks),
 }
+
+/// The nodes that one node has probed, each with the link's fault if it has one.
+pub type ProbedLinks = BTreeMap<NodeId, Option<LinkFault>>;
 
 /// One node's part of a database's last hour. Periods are counted from 1970, and those without activity are left out.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -38,6 +38,7 @@ mod survey;
 pub mod tasks;
 pub mod timestamp;
 pub mod unlogged;
+pub mod verdicts;
 mod wake;
 
 pub use auth::AdminLogin;

@@ -4,6 +4,7 @@ use crate::context::RingRow;
 use crate::inspection::NodePauses;
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject, statement_name};
 use crate::timestamp::iso8601;
+use crate::verdicts::{fault_problem, is_out_of_sight, present_fault};
 use quorate_fleet::{Layout, follows};
 use quorate_geo::{GeoRow, GeoState};
 use quorate_governor::exchange::ThrottleReport;
@@ -12,12 +13,15 @@ use quorate_model::disk::Size;
 use quorate_model::imports::{IMPORT_STATE, STALLED};
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::{
-    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, ReplicaId,
-    ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
+    Database, DatabaseId, DiskReport, DiskState, GateReport, NodeFault, NodeId, NodeRecord, NodeVerdicts,
+    PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
-use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
+use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain_with_verdicts};
 use quorate_throttle::{Mode, Resource};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A shorter wait for a quorum or a backend is only slowness.
+const LONG_WAIT_MS: u64 = 2_000;
 
 pub fn of_missing_backups(map: &PartitionMap) -> Option<ProblemKind> {
     let mut without = map.databases.values().filter(|database| {
@@ -101,10 +105,14 @@ pub fn of_lost_rows(map: &PartitionMap, database: &Database) -> Option<Problem> 
 
 /// The cluster as one node has just seen it.
 pub struct ClusterSurvey<'a> {
+    pub me: NodeId,
     pub map: &'a PartitionMap,
+    pub verdicts: &'a NodeVerdicts,
     pub layout: &'a Layout<'a>,
     pub ring: &'a [RingRow],
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
+    /// The nodes that have sent their replicas' reports.
+    pub reporting: &'a BTreeSet<NodeId>,
     pub disks: &'a BTreeMap<NodeId, Vec<DiskReport>>,
     pub throttles: &'a BTreeMap<NodeId, ThrottleReport>,
     pub pauses: &'a BTreeMap<NodeId, NodePauses>,
@@ -122,8 +130,11 @@ impl ClusterSurvey<'_> {
         if map.roster.removed.contains(&id) {
             return vec![problem(ProblemKind::NodeShutOut)];
         }
-        let mut all = Vec::from_iter(self.silence(id));
+        let mut all = Vec::from_iter(self.fault_or_silence(id));
         all.extend(self.disks.get(&id).into_iter().flatten().filter_map(of_disk));
+        if all.iter().any(|kind| matches!(kind, ProblemKind::DiskFailing { .. })) {
+            all.retain(|kind| *kind != ProblemKind::DiskSlow);
+        }
         let busy = self.throttles.get(&id).and_then(|report| report.condition.busy.clone());
         all.extend(busy.map(|reason| ProblemKind::NodeBusy { reason }));
         for pause in self.pauses.get(&id).into_iter().flatten() {
@@ -138,11 +149,35 @@ impl ClusterSurvey<'_> {
         all.into_iter().map(problem).collect()
     }
 
+    /// A verdict rests on what all nodes see, so it comes first, unless the node has stopped since.
+    fn fault_or_silence(&self, node: NodeId) -> Option<ProblemKind> {
+        let silence = self.silence(node).filter(|_| !is_out_of_sight(self.verdicts, self.me, node));
+        if matches!(silence, Some(ProblemKind::NodeDown { .. } | ProblemKind::NodeSuspect { .. })) {
+            return silence;
+        }
+        self.verdicts.fault(node).map(|fault| fault_problem(self.map, node, fault).kind).or(silence)
+    }
+
+    /// Whether a node has sent no reports here, although it runs as far as anyone knows.
+    fn is_unseen(&self, node: NodeId) -> bool {
+        let is_alive = || self.ring.iter().any(|row| row.node == node && row.state == "alive");
+        self.has_majority
+            && !self.reporting.contains(&node)
+            && (is_out_of_sight(self.verdicts, self.me, node) || is_alive())
+    }
+
+    fn faulty_primary_node(&self, database: &Database) -> Option<NodeId> {
+        database.primary_node().filter(|node| present_fault(self.verdicts, *node).is_some())
+    }
+
     fn silence(&self, node: NodeId) -> Option<ProblemKind> {
         let answers = self.disks.contains_key(&node);
         let Some(suspected) = self.ring.iter().find(|row| row.node == node && row.state != "alive") else {
             return (!answers).then_some(ProblemKind::NodeUnreachable);
         };
+        if answers && suspected.reported_by.is_some_and(|by| is_out_of_sight(self.verdicts, by, node)) {
+            return None;
+        }
         let time =
             suspected.last_heartbeat_ms.map_or("some time".to_owned(), |ms| format!("{} s", ms / 1_000));
         Some(match suspected.state.as_str() {
@@ -175,6 +210,10 @@ impl ClusterSurvey<'_> {
             return !has_failed
                 && database.node_of(replica).is_some_and(|node| self.disks.contains_key(&node));
         }
+        // The coordinator may reach a node that this one does not, so the map decides.
+        if let Some(record) = database.replicas.get(&replica).filter(|record| self.is_unseen(record.node)) {
+            return record.state == ReplicaState::Up;
+        }
         self.reports.get(&replica).is_some_and(|report| match replica == database.current.primary {
             true => report.is_healthy(),
             false => follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() }),
@@ -205,7 +244,8 @@ impl ClusterSurvey<'_> {
             let kind =
                 self.operation(database).unwrap_or(ProblemKind::InTransition { phase: state.to_owned() });
             let note = Problem { state, ..problem(kind) };
-            return damage.filter(|_| !database.is_dropping()).or(Some(note));
+            let trouble = damage.or_else(|| self.long_wait(database).map(problem));
+            return trouble.filter(|_| !database.is_dropping()).or(Some(note));
         }
         let wraparound = self.wraparound(database).map(problem);
         let critical = wraparound
@@ -232,6 +272,13 @@ impl ClusterSurvey<'_> {
             return Some(ProblemKind::ReadOnly { missing: self.missing_copies(database) });
         }
         let voters = database.current.voters.iter().filter(|voter| self.works(database, **voter)).count();
+        // Secondaries that answer may be sound, whatever they say of their streams.
+        let answers =
+            |voter: &ReplicaId| self.reports.get(voter).is_some_and(|report| report.run.is_responsive());
+        let has_voters = voters >= database.current.k as usize || database.current.voters.iter().all(answers);
+        if has_voters && let Some(wait) = self.long_wait(database) {
+            return Some(wait);
+        }
         if voters < database.current.k as usize {
             return Some(ProblemKind::CommitsStalled { missing: self.missing_copies(database) });
         }
@@ -244,13 +291,27 @@ impl ClusterSurvey<'_> {
         }
     }
 
+    fn long_wait(&self, database: &Database) -> Option<ProblemKind> {
+        let report = self.reports.get(&database.current.primary).filter(|report| report.gate.is_open())?;
+        let details = &report.details;
+        let node = || self.map.name_of(report.node);
+        if details.quorum_wait_ms >= LONG_WAIT_MS {
+            return Some(ProblemKind::CommitsWaiting {
+                seconds: details.quorum_wait_ms / 1_000,
+                node: node(),
+            });
+        }
+        (details.backend_wait_ms >= LONG_WAIT_MS)
+            .then(|| ProblemKind::LoginsWaiting { seconds: details.backend_wait_ms / 1_000, node: node() })
+    }
+
     /// The problem of a database that commits on all its copies.
     fn of_serving(&self, database: &Database) -> Option<ProblemKind> {
         let is_importing = self.map.is_importing(database.id);
         let is_stalled = is_importing && self.map.database_fact(database.id, IMPORT_STATE) == Some(STALLED);
         self.archive(database)
             .or_else(|| self.stuck_roles(database))
-            .or_else(|| self.replay_lag(database))
+            .or_else(|| self.replay_lag(database).filter(|_| self.faulty_primary_node(database).is_none()))
             .or_else(|| self.slot_trouble(database))
             .or(is_stalled.then_some(ProblemKind::ImportStalled))
             .or_else(|| self.operation(database))
@@ -399,11 +460,20 @@ impl ClusterSurvey<'_> {
         if !self.has_majority {
             return ProblemKind::FailoverNeedsMajority;
         }
+        if let Some(node) = database.primary_node().filter(|node| self.is_unseen(*node))
+            && database.is_settled()
+            && self.map.availability.ongoing(database.id).is_none()
+        {
+            return ProblemKind::PrimaryUnseen { node: self.map.name_of(node) };
+        }
         let lacks_primary = database.primary().is_some() || database.is_electing();
         if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
             return ProblemKind::FailoverHeld;
         }
-        let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
+        let explanation = explain_with_verdicts(
+            &FailoverQuery { map: self.map, database, reports: self.reports },
+            self.verdicts,
+        );
         let silent = explanation.rows.iter().filter(|row| row.position.is_none());
         let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
         match database.has_lost_quorum() {
@@ -415,18 +485,29 @@ impl ClusterSurvey<'_> {
 
     /// Completes "The database waits for".
     fn missing_copies(&self, database: &Database) -> String {
+        if let Some(node) = self.faulty_primary_node(database) {
+            return format!("its primary to leave {}", self.map.name_of(node));
+        }
         let is_missing = |id: &ReplicaId| !self.works(database, *id) || !database.counts_copy(*id);
         let describe = |id: ReplicaId| {
             let replica = database.replicas.get(&id)?;
             let name = self.map.name_of(replica.node);
-            let what = match self.reports.get(&id).map(|report| &report.run) {
+            let report = self.reports.get(&id);
+            match self.verdicts.fault(replica.node) {
+                Some(NodeFault::Cut { peer }) => {
+                    return Some(format!("the link between {name} and {}", self.map.name_of(peer)));
+                }
+                Some(_) if report.is_some() => return Some(format!("{name} to work reliably")),
+                _ => {}
+            }
+            let what = match report.map(|report| &report.run) {
                 None => name,
                 Some(run) if run.is_responsive() && run.reason().is_none() => {
                     format!("the copy on {name} to catch up")
                 }
                 Some(run) => format!("the copy on {name} ({})", run.reason().unwrap_or(run.name())),
             };
-            let progress = self.reports.get(&id).and_then(ReplicaReport::progress);
+            let progress = report.and_then(ReplicaReport::progress);
             let what = what + &progress.map(|progress| format!(": {progress}")).unwrap_or_default();
             let is_replaced = self.has_majority && self.map.drain_goal(replica.node).is_none();
             Some(match replica.state {
@@ -441,7 +522,9 @@ impl ClusterSurvey<'_> {
         };
         let parts = Vec::from_iter(database.copies().filter(is_missing).filter_map(describe));
         let awaited = if parts.is_empty() { "a new copy".to_owned() } else { parts.join(" and for ") };
-        match self.layout.lack_of_place(database).filter(|_| self.has_majority) {
+        // The layout knows only this node's view, and must not contradict the count of copies.
+        let agrees = self.layout.usable_copies(database) == self.working_copies(database);
+        match self.layout.lack_of_place(database).filter(|_| self.has_majority && agrees) {
             Some(lack) => format!("{awaited}; it has {lack}"),
             None => awaited,
         }

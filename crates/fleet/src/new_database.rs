@@ -101,7 +101,7 @@ impl Layout<'_> {
     }
 
     fn running(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(|node| node.state != NodeState::Down).map(|node| node.id)
+        self.nodes.iter().filter(|node| node.state != NodeState::Down && !node.is_faulty).map(|node| node.id)
     }
 
     /// There are enough nodes, but not with what the database needs.

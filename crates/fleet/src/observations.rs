@@ -25,6 +25,8 @@ pub struct NodeObservation {
     pub is_nearly_full: bool,
     /// Its disk is full or failing, or a replica there is impaired.
     pub is_impaired: bool,
+    /// It fails its verdict.
+    pub is_faulty: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,6 +87,7 @@ fn of_disk(disk: &DiskReport) -> NodeObservation {
         free_bytes: disk.free_bytes,
         is_nearly_full: disk.state == DiskState::NearlyFull,
         is_impaired: disk.state.is_unwritable(),
+        is_faulty: false,
     }
 }
 

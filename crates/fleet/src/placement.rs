@@ -272,12 +272,21 @@ impl Layout<'_> {
         }
     }
 
+    fn usable_holders(&self, database: &DatabaseEntry) -> Vec<usize> {
+        let is_usable =
+            |node: &usize| !matches!(self.nodes[*node].state, NodeState::Down | NodeState::Impaired);
+        database.nodes.iter().copied().filter(is_usable).collect()
+    }
+
+    /// Counts the copies on nodes that are neither down nor impaired.
+    pub fn usable_copies(&self, database: &Database) -> usize {
+        self.database(database.id).map_or(0, |index| self.usable_holders(&self.databases[index]).len())
+    }
+
     /// The warning for a database that has lost a copy, or would lose one with its node, and has no place for another.
     pub fn lack_of_place(&self, database: &Database) -> Option<String> {
         let entry = &self.databases[self.database(database.id)?];
-        let is_usable =
-            |node: &usize| !matches!(self.nodes[*node].state, NodeState::Down | NodeState::Impaired);
-        let kept: Vec<usize> = entry.nodes.iter().copied().filter(is_usable).collect();
+        let kept = self.usable_holders(entry);
         let is_short = kept.len() < database.copies as usize && !database.is_dropping();
         (is_short && self.best_place(entry, &kept, Strictness::All, |_| Some(0)).is_none()).then(|| {
             let why = self.why_no_place(entry, &kept);

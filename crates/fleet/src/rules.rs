@@ -162,7 +162,12 @@ impl Layout<'_> {
             Objection::Down => format!("{name} is down"),
             Objection::Leaving => format!("{name} is being removed"),
             Objection::Drained => format!("{name} is drained"),
-            Objection::Impaired => format!("{name} has a full or failing disk, or an impaired replica"),
+            Objection::Impaired if self.nodes[node].is_faulty => {
+                format!("{name} stays out for a faulty link or disk")
+            }
+            Objection::Impaired => {
+                format!("{name} has a full or failing disk, or an impaired replica")
+            }
             Objection::NoMajor => {
                 let missing = self.map.missing_on(database.id, self.nodes[node].id);
                 format!("{name} lacks {}", missing.unwrap_or_default())

@@ -15,6 +15,7 @@ pub use tasks::TASK_SERIES;
 pub(crate) use tasks::record_last_exit;
 
 use crate::admin::AdminContext;
+use crate::admin::verdicts::{VERDICT_NAMES, verdict_name};
 use crate::availability::gauges::AvailabilityGauges;
 use crate::governor::machine;
 use metrics::{counter, gauge, histogram};
@@ -40,6 +41,12 @@ pub const DATABASES: &str = "quorate_databases";
 pub const OPERATIONS_RUNNING: &str = "quorate_operations_running";
 /// Nodes of the cluster as this node sees them, by `state`: alive, suspect, down.
 pub const NODES: &str = "quorate_nodes";
+/// Nodes of the cluster by their `verdict`, as in `SHOW NODES`.
+pub const NODE_VERDICTS: &str = "quorate_node_verdicts";
+/// Links between nodes whose probes fail, as far as this node knows. Each direction counts.
+pub const BROKEN_LINKS: &str = "quorate_broken_links";
+/// The longest current wait among this node's primaries, by `kind`: for a quorum, or for a new backend.
+pub const PRIMARY_WAIT: &str = "quorate_primary_wait_seconds";
 /// Replicas on this node, by the `state` that they report, as in `SHOW REPLICAS`.
 pub const REPLICA_STATES: &str = "quorate_replica_states";
 /// Space available to PostgreSQL on the disk of `directory`; 0 while the disk is failing.
@@ -225,6 +232,10 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
         let count = reports.iter().filter(|r| r.run.name() == state).count();
         gauge!(REPLICA_STATES, "state" => state).set(count as f64);
     }
+    let quorum_wait_ms = reports.iter().map(|report| report.details.quorum_wait_ms).max().unwrap_or(0);
+    let backend_wait_ms = reports.iter().map(|report| report.details.backend_wait_ms).max().unwrap_or(0);
+    gauge!(PRIMARY_WAIT, "kind" => "quorum").set(quorum_wait_ms as f64 / 1e3);
+    gauge!(PRIMARY_WAIT, "kind" => "backend").set(backend_wait_ms as f64 / 1e3);
     let phases: Vec<&str> = map.databases.values().map(|d| d.phase.name()).collect();
     for phase in PHASES {
         let count = phases.iter().filter(|name| **name == phase).count();
@@ -232,6 +243,12 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
     }
     let running = map.operations.values().filter(|o| !o.state.is_over()).count() + map.running_jobs().count();
     gauge!(OPERATIONS_RUNNING).set(running as f64);
+    let verdicts = context.verdicts();
+    for name in VERDICT_NAMES {
+        let count = map.nodes.keys().filter(|node| verdict_name(verdicts.fault(**node)) == name).count();
+        gauge!(NODE_VERDICTS, "verdict" => name).set(count as f64);
+    }
+    gauge!(BROKEN_LINKS).set(verdicts.broken_links.len() as f64);
     let ring = context.ring();
     for state in ["alive", "suspect", "down"] {
         gauge!(NODES, "state" => state).set(ring.iter().filter(|r| r.state == state).count() as f64);

@@ -16,7 +16,7 @@ const OPERATION_LIMIT: Duration = Duration::from_secs(60);
 const COLUMNS: &[(&str, &str)] = &[
     (
         "SHOW NODES",
-        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning, client",
+        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning, client, verdict, broken_links",
     ),
     (
         "SHOW DATABASES",

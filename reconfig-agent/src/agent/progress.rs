@@ -26,7 +26,7 @@ const CLOSED_GRACE: Duration = Duration::from_secs(3);
 
 impl Agent {
     /// See [`crate::decide::Timers::patience`].
-    pub(super) fn patience(&self) -> Duration {
+    pub fn patience(&self) -> Duration {
         self.0.host.patience()
     }
 

@@ -5,7 +5,7 @@ use super::Agent;
 use crate::instance::PostmasterState;
 use quorate_clock::BootTime;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DatabaseId, ReplicaId};
+use quorate_model::{DatabaseId, Lsn, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,8 @@ pub struct ReplicaPulse {
     pub is_disk_unwritable: bool,
     /// It is connected to a primary.
     pub is_streaming: bool,
+    /// The highest flush position that it has reported as a standby.
+    pub flushed: Lsn,
     /// When it last granted a primary a lease.
     pub granted_at: Option<BootTime>,
     /// See [`quorate_model::ReplicaDetails::quorum_wait_ms`].
@@ -38,13 +40,14 @@ impl Agent {
             };
             let followers =
                 if leads { self.0.upstreams.followers(replica.database) } else { BTreeSet::new() };
-            let is_streaming = replica.downstream.status().streaming.is_some();
+            let tunnel = replica.downstream.status();
             let progress = replica.progress_reading();
             let pulse = ReplicaPulse {
                 leads,
                 followers,
                 is_disk_unwritable,
-                is_streaming,
+                is_streaming: tunnel.streaming.is_some(),
+                flushed: tunnel.acknowledged,
                 granted_at,
                 quorum_wait_ms: progress.quorum_wait_ms,
                 backend_wait_ms: progress.backend_wait_ms,

@@ -60,6 +60,12 @@ problems! {
     NoLeader = "no_leader", Critical, "no majority",
         "Enough nodes answer, but they are still waiting for a leader.",
         "An election takes a few seconds. If this lasts, run `quorate doctor`.";
+    AskedNodeFaulty { node: String } = "asked_node_faulty", Degraded, "degraded",
+        "This is the view from {node}, which has a fault and may not see the whole cluster.",
+        "Run `quorate status` on another node.";
+    ClusterOverloaded = "cluster_overloaded", Note, "healthy",
+        "Most nodes are slow, so nothing is moved for slowness.",
+        "Find the load with `quorate top`. Lower it, or add nodes.";
     ClusterFailoverSuspended = "cluster_failover_suspended", Note, "healthy",
         "Automatic failover is suspended for the cluster.",
         "When the maintenance is over, run `ALTER CLUSTER RESET failover`.";
@@ -80,6 +86,21 @@ problems! {
     HeartbeatsLost = "heartbeats_lost", Degraded, "suspect",
         "The node answers calls, but its heartbeats do not arrive.",
         "Open the peer port for UDP, and check it with `quorate doctor`.";
+    NodeLinkFaulty { symptom: String, suspects: &'static str } = "node_link_faulty", Degraded, "faulty",
+        "The node's network is faulty: {symptom}.",
+        "Check its {suspects}. Then run `quorate doctor`.";
+    LinkBroken { peer: String } = "link_broken", Degraded, "standing back",
+        "The link between {name} and {peer} is broken. Both machines work, and {name} gives up its votes and primaries.",
+        "Check the routes, firewalls and MTU between the two. `SHOW NODES` has the direction.";
+    NodeMapStale = "node_map_stale", Degraded, "faulty",
+        "The node's copy of the cluster map does not advance.",
+        "Check its disk and its network with `quorate doctor`. If both work, restart its daemon.";
+    NodeFlapping = "node_flapping", Degraded, "flapping",
+        "The node works now, but stays out for a while because it has failed repeatedly.",
+        "Look for the cause in its journal. It returns by itself.";
+    DiskSlow = "disk_slow", Degraded, "faulty",
+        "The node's disk hangs, or flushes far more slowly than those of the other nodes.",
+        "Look at the machine's kernel log and at who else uses the disk. Replace it if it is broken.";
     DiskNearlyFull { directory: String, free: String, total: String } = "disk_nearly_full", Degraded, "short of disk",
         "The disk of {directory} is nearly full: {free} of {total} are free.",
         "Make room there, or give the node a larger disk.";
@@ -121,6 +142,12 @@ problems! {
     UdpBlocked { detail: String } = "udp_blocked", Degraded, "",
         "The node's peer port fails over UDP: {detail}.",
         "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
+    LargePacketsLost { detail: String } = "large_packets_lost", Degraded, "",
+        "Only small packets pass: {detail}.",
+        "Give the nodes an MTU that every switch and router between them carries.";
+    LinkSlow { detail: String } = "link_slow", Note, "",
+        "A link is slow: {detail}.",
+        "Check its bandwidth and packet loss, and the load of both nodes.";
     ClockOffset { detail: String } = "clock_offset", Note, "",
         "The node's clock differs: {detail}.",
         "Run NTP on all nodes.";
@@ -197,11 +224,20 @@ problems! {
     CommitsStalled { missing: String } = "commits_stalled", Critical, "stalled",
         "Nothing commits, because too few secondaries follow the primary. The database waits for {missing}.",
         "Bring one of its nodes back, or add a node.";
+    CommitsWaiting { seconds: u64, node: String } = "commits_waiting", Critical, "stalled",
+        "Commits have waited for {seconds} s, because no quorum has the WAL of the primary on {node}.",
+        "The primary reconnects, and then moves if that can help. If this lasts, run `quorate doctor` and `EXPLAIN FAILOVER {target}`.";
+    LoginsWaiting { seconds: u64, node: String } = "logins_waiting", Critical, "stalled",
+        "New sessions have waited for {seconds} s, because PostgreSQL on {node} starts no backend.",
+        "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
     ReadOnly { missing: String } = "read_only", Critical, "read-only",
         "The database is read-only until it has a secondary. It waits for {missing}.",
         "Bring one of its nodes back, or add a node.";
 
     // Replicas.
+    PrimaryUnseen { node: String } = "primary_unseen", Degraded, "unknown",
+        "The node that was asked has no report from {node}. The cluster map shows no failover or interruption.",
+        "Run `quorate status` on another node.";
     CopiesMissing { missing: String } = "copies_missing", Degraded, "open",
         "The database lacks a copy, and waits for {missing}.",
         "If a node is down, bring it back. Otherwise the copy restarts by itself, or is rebuilt if a node has room.";

@@ -3,16 +3,17 @@
 use super::StatementSpec;
 use super::show_status::{cluster_subject, database_faults};
 use super::show_tasks::{ask_nodes, task_problems};
-use crate::checks::{DoctorCheck, DoctorFinding, MAX_FINDINGS, NodeFindings, evaluate_nodes};
+use crate::checks::{DoctorCheck, DoctorFinding, MAX_FINDINGS, NodeFindings, evaluate_nodes, full_packets};
 use crate::fleet::{inspect_node, inspect_nodes};
-use crate::inspection::{ExamineNode, InspectArrivals, InspectVitals};
+use crate::inspection::{ExamineNode, InspectArrivals, InspectLinks, InspectVitals};
 use crate::permission::Permission;
 use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::survey::of_missing_backups;
-use quorate_model::{NodeId, SqlError};
+use crate::verdicts::fault_problem;
+use quorate_model::{Feature, NodeId, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -27,7 +28,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COLUMNS: &[Column] = &[
     text(
         "check",
-        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, map, databases, backups or tasks.",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, packets, verdicts, map, databases, backups or tasks.",
     ),
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
@@ -56,8 +57,16 @@ impl AdminStatement for CheckCluster {
             let vitals = inspect_node(context, node, InspectVitals).await?;
             Some((node, (asked_ms..=context.now_ms(), vitals)))
         };
-        let (vitals, examinations, throttles, faults, task_reports) = tokio::join!(
+        let probing = async {
+            if map.supports(Feature::Verdicts) {
+                Some(inspect_nodes(context, InspectLinks).await)
+            } else {
+                None
+            }
+        };
+        let (vitals, probed, examinations, throttles, faults, task_reports) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
+            probing,
             inspect_nodes(context, ExamineNode { round }),
             context.throttles(false),
             database_faults(session),
@@ -82,10 +91,15 @@ impl AdminStatement for CheckCluster {
             }
         }
         let of_tasks = task_problems(context, &map, task_reports, &silent).await;
-        let checks = evaluate_nodes(&map, &cluster_subject(context), &found);
+        let mut checks = evaluate_nodes(&map, &cluster_subject(context), &found);
+        checks.extend(probed.map(|probed| full_packets(&map, &probed)));
         let mut rows = Vec::from_iter(checks.iter().flat_map(|check| check_rows(check, None)));
         let of_map = faults.as_ref().err().cloned();
         let of_backups = of_missing_backups(&map).map(|kind| Problem::new(cluster_subject(context), kind));
+        let verdicts = context.verdicts();
+        let of_verdicts =
+            Vec::from_iter(verdicts.faults.iter().map(|(node, fault)| fault_problem(&map, *node, *fault)));
+        rows.extend(problem_rows("verdicts", "no node is faulty", &of_verdicts));
         rows.extend(problem_rows("map", "a majority confirms it", of_map.as_slice()));
         rows.extend(problem_rows("databases", "no known fault", &faults.unwrap_or_default()));
         rows.extend(problem_rows("backups", "every database has an archive", of_backups.as_slice()));

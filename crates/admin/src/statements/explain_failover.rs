@@ -7,7 +7,7 @@ use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::unlogged;
 use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SettingOwner, SqlError, lookup};
-use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
+use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain_with_verdicts};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -46,7 +46,10 @@ impl AdminStatement for ExplainFailover {
         let (has_leader, map) = (session.catch_up_or_warn().await, session.context.map());
         let database = lookup::database(&map, &self.name)?;
         let reports = session.context.reports().await.into_iter().map(|r| (r.replica, r)).collect();
-        let explanation = explain(&FailoverQuery { map: &map, database, reports: &reports });
+        let explanation = explain_with_verdicts(
+            &FailoverQuery { map: &map, database, reports: &reports },
+            &session.context.verdicts(),
+        );
         for sentence in explanation.summary {
             session.notice(sentence).await;
         }

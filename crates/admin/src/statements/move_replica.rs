@@ -4,6 +4,7 @@ use super::StatementSpec;
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use crate::verdicts::require_sound;
 use quorate_fleet::Objection;
 use quorate_model::{Command, DatabaseId, DatabaseName, NodeId, PartitionMap, SqlError, lookup};
 use std::sync::Arc;
@@ -73,6 +74,7 @@ impl MoveReplica {
             return Err(SqlError::wrong_state(format!("node \"{name}\" is not alive"))
                 .hint("SHOW NODES shows which nodes are."));
         }
+        require_sound(map, &session.context.verdicts(), to)?;
         let Some((objection, why)) = session.layout(map).await.move_objection(database, from, to) else {
             return Ok(());
         };

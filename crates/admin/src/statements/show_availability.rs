@@ -48,7 +48,7 @@ const INTERRUPTION_COLUMNS: &[Column] = &[
     float("duration_s", "Its length, so far."),
     text(
         "cause",
-        "failover, switchover, no voter, disk, nodes stopped, quorum lost, forced recovery or wake.",
+        "failover, switchover, no voter, no login, disk, nodes stopped, quorum lost, forced recovery or wake.",
     ),
     text("reason", "The reason of its election while `SHOW EVENTS` has it, or NULL."),
 ];

@@ -7,11 +7,12 @@ use crate::isolation;
 use crate::removal::progress;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
+use crate::verdicts::{broken_links, verdict_name};
 use quorate_fleet::Layout;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
-use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, SqlError, Unit, postgres};
+use quorate_model::{DiskReport, DiskState, NodeId, NodeVerdicts, PartitionMap, SqlError, Unit, postgres};
 use std::collections::BTreeMap;
 
 pub const SPEC: StatementSpec = show!(
@@ -61,6 +62,11 @@ const COLUMNS: &[Column] = &[
         "A PostgreSQL with a known fault, or ports that are open to clients without TLS. Otherwise NULL.",
     ),
     text("client", "The address of its client port."),
+    text(
+        "verdict",
+        "ok, or why it may not lead, vote or hold primaries: inbound, outbound, cut, disk, stale map or flapping.",
+    ),
+    text("broken_links", "The calls from or to it that fail, and how. Otherwise NULL."),
 ];
 
 async fn show_nodes(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
@@ -71,12 +77,15 @@ async fn show_nodes(session: &StatementContext) -> Result<Vec<ResultRow>, SqlErr
         if is_needed { Some(session.layout(&map).await) } else { None }
     };
     let (disks, layout, throttles) = tokio::join!(context.disks(), layout, context.throttles(false));
-    Ok(rows(&map, &context.ring(), &disks, layout.as_ref(), &throttles, |node| context.raft_role(node)))
+    Ok(rows(&map, &context.ring(), &context.verdicts(), &disks, layout.as_ref(), &throttles, |node| {
+        context.raft_role(node)
+    }))
 }
 
 fn rows(
     map: &PartitionMap,
     ring: &[RingRow],
+    verdicts: &NodeVerdicts,
     disks: &BTreeMap<NodeId, Vec<DiskReport>>,
     layout: Option<&Layout<'_>>,
     throttles: &BTreeMap<NodeId, ThrottleReport>,
@@ -119,6 +128,8 @@ fn rows(
                 isolation::users(map, node.id).into(),
                 Some(isolation::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
                 node.client.as_str().into(),
+                verdict_name(verdicts.fault(node.id)).into(),
+                broken_links(map, verdicts, node.id).into(),
             ]
         })
         .collect()

@@ -10,8 +10,9 @@ use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
 use crate::survey::{ClusterSurvey, of_geo, of_missing_backups};
+use crate::verdicts::{fault_by_heartbeats, fault_problem, present_fault};
 use quorate_fleet::Layout;
-use quorate_model::{PartitionMap, SettingOwner, SqlError};
+use quorate_model::{NodeFault, PartitionMap, SettingOwner, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -81,11 +82,24 @@ pub(super) fn cluster_subject(context: &dyn AdminContext) -> ProblemSubject {
     ProblemSubject::Cluster(context.config().cluster_name.as_deref().unwrap_or("cluster").to_owned())
 }
 
+/// Why no majority confirms this node's map, with this node's fault if that is the reason.
+async fn why_unconfirmed(context: &dyn AdminContext) -> (ProblemKind, Option<NodeFault>) {
+    let me = context.node();
+    let reachability = context.reachability().await;
+    let own_fault = present_fault(&context.verdicts(), me)
+        .or_else(|| fault_by_heartbeats(me, &context.ring(), &reachability.answering));
+    let kind = match own_fault {
+        Some(_) => ProblemKind::AskedNodeFaulty { node: context.map().name_of(me) },
+        None => reachability.problem().unwrap_or(ProblemKind::NoLeader),
+    };
+    (kind, own_fault)
+}
+
 /// For `CHECK CLUSTER`: the faults of databases, or why there is no majority to tell them.
 pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Problem>, Problem> {
     let context = session.context.as_ref();
     if !session.catch_up().await {
-        let kind = context.reachability().await.problem().unwrap_or(ProblemKind::NoLeader);
+        let (kind, _) = why_unconfirmed(context).await;
         return Err(Problem::new(cluster_subject(context), kind));
     }
     let map = context.map();
@@ -110,7 +124,12 @@ async fn with_survey<T>(
         inspect_nodes(context, InspectPauses),
         inspect_nodes(context, InspectStuckSyncs)
     );
+    let reporting = BTreeSet::from_iter(reports.keys().copied());
+    let verdicts = context.verdicts();
     judge(&ClusterSurvey {
+        me: context.node(),
+        verdicts: &verdicts,
+        reporting: &reporting,
         map,
         now_ms: context.now_ms(),
         layout: &Layout::of(map, &observations),
@@ -130,6 +149,16 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     // The first row says what other statements say in a warning.
     let has_majority = session.catch_up().await;
     let map = context.map();
+    let mut unconfirmed = None;
+    if !has_majority {
+        let (kind, own_fault) = why_unconfirmed(context).await;
+        unconfirmed = Some(kind);
+        // The others work, so all that this node knows of them is out of date.
+        if let Some(fault) = own_fault {
+            let first = cluster_row(session, &map, unconfirmed, None).await;
+            return Ok(vec![first, StatusRow::from(fault_problem(&map, context.node(), fault)).values()]);
+        }
+    }
     let (mut rows, of_regions, of_audit, task_reports) = tokio::join!(
         with_survey(context, &map, has_majority, surveyed_rows),
         geo_rows(context, &map),
@@ -146,14 +175,14 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     }
     rows.sort_by_key(|row| Reverse(row.problem.severity()));
     let worst = rows.first().map(|row| row.problem.severity());
-    let first = cluster_row(session, &map, has_majority, worst).await;
+    let first = cluster_row(session, &map, unconfirmed, worst).await;
     Ok([first].into_iter().chain(rows.into_iter().map(StatusRow::values)).collect())
 }
 
 async fn cluster_row(
     session: &StatementContext,
     map: &PartitionMap,
-    has_majority: bool,
+    unconfirmed: Option<ProblemKind>,
     worst: Option<ProblemSeverity>,
 ) -> ResultRow {
     let context = session.context.as_ref();
@@ -171,8 +200,7 @@ async fn cluster_row(
             problem.map(Problem::next_step).into(),
         ]
     };
-    if !has_majority {
-        let kind = context.reachability().await.problem().unwrap_or(ProblemKind::NoLeader);
+    if let Some(kind) = unconfirmed {
         let problem = Problem::new(subject.clone(), kind);
         // The command line of 0.9 does not read the column next_step.
         session.notice(problem.next_step()).await;
@@ -183,15 +211,18 @@ async fn cluster_row(
         session.send_notice(Problem::new(subject.clone(), kind).notice()).await;
     }
     let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
-    let suspension = map
-        .is_failover_suspended(SettingOwner::Cluster)
-        .then(|| Problem::new(subject.clone(), ProblemKind::ClusterFailoverSuspended));
+    let verdicts = context.verdicts();
+    let remark = present_fault(&verdicts, context.node())
+        .map(|_| ProblemKind::AskedNodeFaulty { node: map.name_of(context.node()) })
+        .or(map.is_failover_suspended(SettingOwner::Cluster).then_some(ProblemKind::ClusterFailoverSuspended))
+        .or(verdicts.is_overloaded.then_some(ProblemKind::ClusterOverloaded))
+        .map(|kind| Problem::new(subject.clone(), kind));
     let mut detail = size(map);
     detail.extend(leader.map(|node| format!(", leader {}", node.name)));
-    detail.extend(suspension.as_ref().map(|problem| format!(". {}", problem.message())));
+    detail.extend(remark.as_ref().map(|problem| format!(". {}", problem.message())));
     match worst {
-        None | Some(ProblemSeverity::Note) => row("ok", "healthy", detail, suspension.as_ref()),
-        Some(worst) => row(worst.name(), worst.name(), detail, suspension.as_ref()),
+        None | Some(ProblemSeverity::Note) => row("ok", "healthy", detail, remark.as_ref()),
+        Some(worst) => row(worst.name(), worst.name(), detail, remark.as_ref()),
     }
 }
 

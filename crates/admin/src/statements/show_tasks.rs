@@ -10,6 +10,7 @@ use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, boolean, int, text};
 use crate::statement::StatementContext;
 use crate::tasks::{NodeTasks, TaskRow};
+use crate::verdicts::{is_out_of_sight, present_fault};
 use quorate_model::{NodeId, PartitionMap, SqlError};
 use std::collections::BTreeMap;
 
@@ -51,14 +52,18 @@ pub(super) async fn ask_nodes(
     inspect_nodes(context, InspectTasks { only_problems }).await
 }
 
-/// A node whose report is missing is asked once more, unless its release or a `known` problem explains that.
+/// A node whose report is missing is asked once more, unless its release, a fault or a `known` problem explains that.
 pub(super) async fn task_problems(
     context: &dyn AdminContext,
     map: &PartitionMap,
     mut reports: BTreeMap<NodeId, NodeTasks>,
     known: &[Problem],
 ) -> Vec<Problem> {
-    let missing = missing_reports(map, &reports, known);
+    let verdicts = context.verdicts();
+    let mut missing = missing_reports(map, &reports, known);
+    missing.retain(|node| {
+        present_fault(&verdicts, *node).is_none() && !is_out_of_sight(&verdicts, context.node(), *node)
+    });
     let mut calls = Vec::new();
     for node in &missing {
         calls.push(inspect_node(context, *node, InspectTasks { only_problems: true }));

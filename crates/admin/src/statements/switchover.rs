@@ -6,6 +6,7 @@ use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use crate::unlogged;
+use crate::verdicts::require_sound;
 use quorate_fleet::Objection;
 use quorate_model::{
     Command, Database, DatabaseName, Extensible, PartitionMap, SettingOwner, SqlError, SwitchoverOptions,
@@ -80,6 +81,9 @@ impl AdminStatement for Switchover {
         {
             return Err(SqlError::wrong_state(format!("node \"{name}\" is not alive"))
                 .hint("SHOW NODES shows which nodes are."));
+        }
+        if let Some(node) = to.filter(|_| !lookup::is_repeated(&map, self.key.as_ref())) {
+            require_sound(&map, &session.context.verdicts(), node)?;
         }
         // Without drains and promises the nodes need not be asked.
         let may_object = |node| {

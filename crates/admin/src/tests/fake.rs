@@ -30,6 +30,7 @@ pub struct FakeCluster {
     /// The number of upcoming commands that conflict with a coordinator's change to `app`.
     pub conflicts: Mutex<u32>,
     pub now_ms: Mutex<u64>,
+    pub verdicts: Mutex<NodeVerdicts>,
 }
 
 impl FakeCluster {
@@ -60,6 +61,7 @@ impl FakeCluster {
             suspected: Mutex::new(Vec::new()),
             conflicts: Mutex::new(0),
             now_ms: Mutex::new(1_000),
+            verdicts: Mutex::default(),
         })
     }
 
@@ -284,6 +286,10 @@ impl AdminContext for FakeCluster {
 
     fn usable_nodes(&self) -> BTreeSet<NodeId> {
         self.usable.lock().clone()
+    }
+
+    fn verdicts(&self) -> Arc<NodeVerdicts> {
+        Arc::new(self.verdicts.lock().clone())
     }
 
     fn raft_role(&self, node: NodeId) -> String {

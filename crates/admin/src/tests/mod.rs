@@ -14,3 +14,4 @@ mod parameters;
 mod protocol;
 mod statements;
 mod upgrade;
+mod verdicts;

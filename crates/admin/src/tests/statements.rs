@@ -31,7 +31,7 @@ async fn columns_are_as_promised() {
     for (statement, promised) in [
         (
             "SHOW NODES",
-            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning, client",
+            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning, client, verdict, broken_links",
         ),
         (
             "SHOW DATABASES",

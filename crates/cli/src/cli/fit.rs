@@ -14,7 +14,7 @@ const GAP: usize = 2;
 const CHOSEN: [(&str, &str); 11] = [
     (
         "SHOW NODES",
-        "node state primaries secondaries drain disk busy fault_domain raft version membership address warning",
+        "node state primaries secondaries drain disk busy fault_domain raft version membership verdict address warning",
     ),
     (
         "SHOW DATABASES",

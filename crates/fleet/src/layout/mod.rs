@@ -52,6 +52,7 @@ pub(crate) struct NodeEntry {
     /// With the copies that are on their way.
     pub used_bytes: u64,
     pub is_nearly_full: bool,
+    pub is_faulty: bool,
     pub promised: Promised,
     pub databases: Vec<usize>,
     /// Base backups.
@@ -318,7 +319,7 @@ fn node_entry(map: &PartitionMap, seen: &Observations, id: NodeId, domains: (usi
         None => NodeState::Down,
         Some(_) if map.is_leaving(id) => NodeState::Leaving,
         Some(_) if map.drain_goal(id).is_some() => NodeState::Drained,
-        Some(node) if node.is_impaired => NodeState::Impaired,
+        Some(node) if node.is_impaired || node.is_faulty => NodeState::Impaired,
         Some(_) => NodeState::Open,
     };
     let fact = |key| map.node_value(id, &key).unwrap_or(0);
@@ -334,6 +335,7 @@ fn node_entry(map: &PartitionMap, seen: &Observations, id: NodeId, domains: (usi
         disk_bytes,
         used_bytes: disk_bytes - node.free_bytes,
         is_nearly_full: node.is_nearly_full,
+        is_faulty: node.is_faulty,
         promised: Promised::default(),
         databases: Vec::new(),
         receiving: 0,

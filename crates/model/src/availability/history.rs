@@ -24,6 +24,8 @@ pub enum InterruptionCause {
     ForcedRecovery,
     /// It sleeps, and clients have waited for it in vain. Since 0.9.
     Wake,
+    /// The primary runs, but starts no backend for new sessions. Since 0.10.
+    NoLogin,
 }
 
 impl InterruptionCause {
@@ -37,6 +39,7 @@ impl InterruptionCause {
             Self::QuorumLost => "quorum lost",
             Self::ForcedRecovery => "forced recovery",
             Self::Wake => "wake",
+            Self::NoLogin => "no login",
         }
     }
 

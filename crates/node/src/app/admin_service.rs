@@ -16,7 +16,8 @@ use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_backup::Backups;
 use quorate_model::{
-    Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport, SqlError,
+    Command, CommandResult, DatabaseId, DiskReport, NodeId, NodeVerdicts, PartitionMap, ReplicaReport,
+    SqlError,
 };
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::{Gates, PoolRow, SessionControl};
@@ -260,6 +261,10 @@ impl AdminContext for AdminService {
 
     fn backups(&self) -> Option<Backups> {
         self.serving.get().map(|parts| parts.backups.clone())
+    }
+
+    fn verdicts(&self) -> Arc<NodeVerdicts> {
+        self.serving.get().map(|parts| parts.agent.verdicts()).unwrap_or_default()
     }
 
     fn usable_nodes(&self) -> BTreeSet<NodeId> {

@@ -1,9 +1,9 @@
 //! Switches this node's primaries over before it stops. It is a courtesy to the clients: whatever is not handed over in
 //! time fails over as usual.
 
-use super::requests;
+use super::{AdminService, requests};
+use crate::admin::AdminContext;
 use quorate_model::{Command, Database, DatabaseId, NodeId, PartitionMap};
-use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::decide::handover::{HandoverStep, ReportsByNode, next_step};
 use quorate_reconfig_agent::protocol::ask_reports;
 use quorate_transport::Peers;
@@ -26,7 +26,9 @@ fn switchovers_at_once() -> usize {
 }
 
 /// Returns when no database depends on this node, or nothing more can be done. The caller sets the time limit.
-pub async fn run(handle: &MapHandle, peers: &Peers, now_ms: impl Fn() -> u64) {
+pub async fn run(service: &AdminService, now_ms: impl Fn() -> u64) {
+    let handle = &service.map;
+    let peers = service.peers.as_ref();
     let (me, at_once) = (peers.me(), switchovers_at_once());
     let mut attempts: BTreeMap<DatabaseId, u32> = BTreeMap::new();
     let mut last_progress = Instant::now();
@@ -35,7 +37,9 @@ pub async fn run(handle: &MapHandle, peers: &Peers, now_ms: impl Fn() -> u64) {
         if !handle.last_known().databases.values().any(|d| d.replicas_on(me).next().is_some()) {
             return;
         }
-        let reports = staying_reports(peers).await;
+        let mut reports = staying_reports(peers).await;
+        let verdicts = service.verdicts();
+        reports.retain(|node, _| verdicts.fault(*node).is_none());
         let has_majority = async || matches!(timeout(MAP_LIMIT, handle.read_barrier()).await, Ok(Ok(())));
         let is_possible = !reports.is_empty() && has_majority().await;
         let map = handle.last_known();

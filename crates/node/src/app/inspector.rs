@@ -10,7 +10,7 @@ use crate::exit_record::ExitRecord;
 use crate::governor::machine;
 use crate::inspection::{
     Examination, IncomingInspection, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity,
-    Vitals,
+    ProbedLinks, Vitals,
 };
 use crate::metrics::MetricsPage;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use quorate_reconfig_agent::instance::Instance;
 use quorate_ring::port_check::{self, PortCheckNonce};
 use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, spawn_blocking};
 use quorate_throttle::process;
-use quorate_transport::Protocol;
+use quorate_transport::{Protocol, probe_link};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
@@ -82,6 +82,7 @@ impl Inspectable for Inspector {
                 reply.with(stuck.collect())
             }
             IncomingInspection::Tasks { only_problems, reply } => reply.with(self.tasks(only_problems)),
+            IncomingInspection::Links { reply } => reply.with(self.probe_links().await),
             IncomingInspection::Files { reply } => reply.with(self.files().await),
             IncomingInspection::Pauses { reply } => reply.with(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
@@ -155,19 +156,35 @@ impl Inspector {
         NodeActivity { uptime_ms, traffic, sessions, cpu_ms: cpu_ms.await.unwrap_or_default() }
     }
 
+    /// The nodes that follow this one by id, with their addresses. So every node is checked by as many.
+    fn checked_peers(&self) -> Vec<(NodeId, String)> {
+        let me = self.operator.node;
+        let all =
+            self.operator.link.directory.addresses().into_iter().map(|(node, known)| (node, known.address));
+        let mut others = Vec::from_iter(all.filter(|(node, _)| *node != me));
+        others.sort_by_key(|(node, _)| (*node < me, *node));
+        others.truncate(MAX_CHECKED_PEERS);
+        others
+    }
+
+    async fn probe_links(&self) -> ProbedLinks {
+        let peers = self.operator.peers.as_ref();
+        let probes = self
+            .checked_peers()
+            .into_iter()
+            .map(|(node, _)| async move { (node, probe_link(peers, node, CALL_DEADLINE).await.err()) });
+        futures::future::join_all(probes).await.into_iter().collect()
+    }
+
     async fn examine(&self, round: u64) -> Examination {
-        let AdminService { node: me, config, link, map, .. } = self.operator.as_ref();
+        let AdminService { node: me, config, map, .. } = self.operator.as_ref();
         let replicas = config.data_dir.join("replicas");
         let flushes = spawn_blocking(move || {
             let mut all = (0..FLUSHES).map(|_| machine::flush(&replicas)).collect::<Option<Vec<u64>>>()?;
             all.sort_unstable();
             Some(all[FLUSHES / 2])
         });
-        // Those that follow this node by id, so that every node is checked by as many.
-        let mut others =
-            Vec::from_iter(link.directory.addresses().into_iter().filter(|(node, _)| node != me));
-        others.sort_by_key(|(node, _)| (node < me, *node));
-        others.truncate(MAX_CHECKED_PEERS);
+        let others = self.checked_peers();
         let datagram = port_check::datagram(&nonce(round, *me));
         let send = async |to: &str| {
             let to = address::resolve(to, config.listen.peer.ip()).await?;
@@ -179,7 +196,7 @@ impl Inspector {
             std::io::Result::Ok(())
         };
         // What cannot be sent shows at the receivers.
-        let sent = others.iter().map(|(_, known)| timeout(CALL_DEADLINE, send(&known.address)));
+        let sent = others.iter().map(|(_, to)| timeout(CALL_DEADLINE, send(to)));
         let (flush_ms, answering, _) = tokio::join!(
             timeout(FLUSHES_DEADLINE, flushes),
             map.answering(CALL_DEADLINE),

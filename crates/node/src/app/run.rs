@@ -237,7 +237,7 @@ async fn hand_over(operator: &AdminService, limit: Duration, stop: &Cancellation
     if limit.is_zero() {
         return;
     }
-    let handover = stop.run_until_cancelled(handover::run(&operator.map, &operator.peers, unix_ms));
+    let handover = stop.run_until_cancelled(handover::run(operator, unix_ms));
     if tokio::time::timeout(limit, handover).await.is_err() {
         tracing::warn!(
             "the handover takes longer than timings.handover_s; the remaining primaries fail over"

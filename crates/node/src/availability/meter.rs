@@ -11,6 +11,8 @@ const LASTING_MS: u64 = 1_000;
 /// A voter whose lease requests are lost takes its stream as a sign of the primary's life this long ago:
 /// `wal_receiver_timeout`.
 const STREAM_OUTLIVES_MS: u64 = 30_000;
+/// Ages are rounded, and each correction of a beginning may cost an entry of the map.
+const LEAST_CORRECTION_MS: u64 = 100;
 /// Reports that wait for the map, for each database. Beyond that the oldest two become one.
 pub const MAX_UNTOLD: usize = 32;
 
@@ -47,6 +49,8 @@ struct Witness {
 struct OpenGap {
     interruption: Interruption,
     noticed_ms: u64,
+    /// The previous interruption ended then, so this one is not dated further back.
+    earliest_ms: u64,
     /// The next primary may not know this beginning.
     is_firsthand: bool,
 }
@@ -161,6 +165,10 @@ impl Witness {
                     Witness { is_new: true, untold: std::mem::take(&mut self.untold), ..Witness::default() }
             }
             Observation::Blocked(cause) => self.interrupt(cause, now_ms),
+            Observation::BlockedFor(cause, waited_ms) => {
+                self.interrupt(cause, now_ms);
+                self.date_back(now_ms.saturating_sub(waited_ms));
+            }
             Observation::Writable => {
                 if self.writable_since_ms.is_none() {
                     // The whole election may have passed between two samples.
@@ -197,11 +205,26 @@ impl Witness {
     fn interrupt(&mut self, cause: InterruptionCause, now_ms: u64) {
         let from_ms = self.good_ms.unwrap_or(now_ms);
         let is_late = now_ms.saturating_sub(from_ms) >= LASTING_MS;
+        let earliest_ms = self.writable_since_ms.unwrap_or(0);
         let is_firsthand = self.writable_since_ms.take().is_some() || self.was_stopped || is_late;
         let first = if self.was_stopped { InterruptionCause::NodesStopped } else { cause };
         let begun = Interruption { from_ms, until_ms: None, cause: first };
-        let gap = self.gap.get_or_insert(OpenGap { interruption: begun, noticed_ms: now_ms, is_firsthand });
+        let gap = self.gap.get_or_insert(OpenGap {
+            interruption: begun,
+            noticed_ms: now_ms,
+            earliest_ms,
+            is_firsthand,
+        });
         gap.interruption.cause = gap.interruption.cause.then(cause);
+    }
+
+    fn date_back(&mut self, from_ms: u64) {
+        let Some(gap) = &mut self.gap else { return };
+        let from_ms = from_ms.max(gap.earliest_ms);
+        if from_ms + LEAST_CORRECTION_MS <= gap.interruption.from_ms {
+            gap.interruption.from_ms = from_ms;
+            gap.is_firsthand = true;
+        }
     }
 
     fn push(&mut self, report: Interruption) {

@@ -8,6 +8,7 @@ mod collector;
 pub mod gauges;
 mod meter;
 mod observation;
+mod silence;
 mod stamp;
 #[cfg(test)]
 mod tests;
@@ -16,12 +17,13 @@ use meter::Meter;
 use observation::Evidence;
 use parking_lot::Mutex;
 use quorate_clock::{boot_now, millis_between, unix_ms};
-use quorate_model::{NodeId, PartitionMap};
+use quorate_model::{Feature, NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_tasks::{Backoff, NextRun, Task, TaskResult, spawn_once};
 use quorate_transport::Peers;
+use silence::WalSilence;
 use stamp::Stamp;
 use std::path::Path;
 use std::sync::Arc;
@@ -47,6 +49,7 @@ const STAMP: Duration = Duration::from_secs(1);
 pub struct Measurement {
     node: NodeId,
     meter: Arc<Mutex<Meter>>,
+    silence: Mutex<WalSilence>,
     stamp: Stamp,
     /// Notified after every sample that leaves something to report, so a failed report is sent again.
     has_reports: Arc<Notify>,
@@ -58,7 +61,7 @@ impl Measurement {
         let stamp = Stamp::in_directory(data_dir);
         let last_ran_ms = stamp.read().unwrap_or(u64::MAX).min(unix_ms());
         let meter = Arc::new(Mutex::new(Meter::resume(node, map, last_ran_ms)));
-        Measurement { node, meter, stamp, has_reports: Arc::default() }
+        Measurement { node, meter, silence: Mutex::default(), stamp, has_reports: Arc::default() }
     }
 
     pub fn start(
@@ -119,6 +122,15 @@ impl Measurement {
         let now = boot_now();
         let now_ms = unix_ms();
         let was_suspended = millis_between(std::mem::replace(sampled_at, now), now) > SUSPENDED_MS;
+        let verdicts = agent.verdicts();
+        let mut silence = self.silence.lock();
+        silence.note_verdicts(&verdicts, agent.patience().as_millis() as u64, now_ms);
+        silence.retain(|id| pulses.contains_key(id));
+        for (id, pulse) in &pulses {
+            if let Some(database) = known.databases.get(id) {
+                silence.note_flush(self.node, database, pulse.flushed, now_ms);
+            }
+        }
         self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
         self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
             // Like one that is being created, it opens without having been interrupted.
@@ -132,6 +144,11 @@ impl Measurement {
                 is_open: gate.is_some(),
                 is_leased: gate.is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
                 granted_ago_ms: pulse.and_then(|pulse| pulse.granted_at).map(|at| millis_between(at, now)),
+                silent_ms: silence.duration_ms(database.id, now_ms),
+                is_faulty: verdicts.fault(self.node).is_some(),
+                // The feature's check reads every node's version, so it runs only while a login waits.
+                counts_logins: pulse.is_some_and(|pulse| pulse.backend_wait_ms > 0)
+                    && known.supports(Feature::Verdicts),
             };
             observation::of(self.node, database, &evidence)
         });

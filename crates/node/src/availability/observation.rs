@@ -6,13 +6,23 @@ use quorate_reconfig_agent::agent::ReplicaPulse;
 
 /// An older grant may date from an earlier time as a voter.
 const FRESH_GRANT_MS: u64 = 1_000;
+/// Shorter waits are only slowness. Longer ones count from their beginning.
+const QUORUM_WAIT_MS: u64 = 1_000;
+const BACKEND_WAIT_MS: u64 = 2_000;
 
+#[derive(Default)]
 pub struct Evidence<'a> {
     pub pulse: Option<&'a ReplicaPulse>,
     /// Of the gate on this node.
     pub is_open: bool,
     pub is_leased: bool,
     pub granted_ago_ms: Option<u64>,
+    /// For how long a primary on a faulty node has sent this voter no WAL.
+    pub silent_ms: Option<u64>,
+    /// This node fails its verdict.
+    pub is_faulty: bool,
+    /// Every node can read [`InterruptionCause::NoLogin`].
+    pub counts_logins: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +32,8 @@ pub enum Observation {
     Writable,
     /// The primary is here and cannot commit, or one is being elected.
     Blocked(InterruptionCause),
+    /// Like `Blocked`, and clients have already waited for this many milliseconds.
+    BlockedFor(InterruptionCause, u64),
     /// The primary is elsewhere. It may have asked for a lease a moment ago.
     Following {
         heard_ago_ms: Option<u64>,
@@ -39,7 +51,15 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         Some(_) if database.is_read_only() => InterruptionCause::ForcedRecovery,
         Some(pulse) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
         Some(pulse) if pulse.is_disk_unwritable => InterruptionCause::Disk,
+        Some(pulse) if pulse.quorum_wait_ms >= QUORUM_WAIT_MS => InterruptionCause::NoVoter,
+        Some(pulse) if evidence.counts_logins && pulse.backend_wait_ms >= BACKEND_WAIT_MS => {
+            InterruptionCause::NoLogin
+        }
         Some(_) => return Observation::Writable,
+        // A faulty node's map may be old and its silence its own, so it leaves the measuring to the others.
+        None if evidence.is_faulty && !is_primary => {
+            return Observation::Following { heard_ago_ms: Some(0), is_streaming: false };
+        }
         None if database.has_confirmed_primary() && !is_primary => {
             let heard_ago_ms = evidence.granted_ago_ms.filter(|ms| *ms < FRESH_GRANT_MS);
             return Observation::Following {
@@ -49,7 +69,11 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         }
         None => database.interruption_cause(),
     };
-    Observation::Blocked(cause)
+    let own_wait_ms = serving.map(|pulse| pulse.quorum_wait_ms.max(pulse.backend_wait_ms));
+    match own_wait_ms.max(evidence.silent_ms) {
+        None | Some(0) => Observation::Blocked(cause),
+        Some(waited_ms) => Observation::BlockedFor(cause, waited_ms),
+    }
 }
 
 fn has_quorum(database: &Database, pulse: &ReplicaPulse) -> bool {

@@ -5,6 +5,7 @@
 use super::gauges::{AvailabilityGauges, MAX_SERIES};
 use super::meter::{MAX_UNTOLD, Meter};
 use super::observation::{self, Evidence, Observation};
+use super::silence::WalSilence;
 use quorate_model::availability::InterruptionCause::{self, *};
 use quorate_model::availability::{AvailabilityCommand, Interruption};
 use quorate_model::*;
@@ -171,7 +172,13 @@ fn a_commit_needs_an_open_gate_a_lease_a_voter_and_a_disk() {
     let world = World::new();
     let app = &world.map.databases[&world.app];
     let observation = |node, app: &Database, pulse: &ReplicaPulse, is_open, is_leased| {
-        let evidence = Evidence { pulse: Some(pulse), is_open, is_leased, granted_ago_ms: Some(60_000) };
+        let evidence = Evidence {
+            pulse: Some(pulse),
+            is_open,
+            is_leased,
+            granted_ago_ms: Some(60_000),
+            ..Evidence::default()
+        };
         observation::of(NodeId(node), app, &evidence)
     };
     let voter = *app.current.voters.first().unwrap();
@@ -195,6 +202,73 @@ fn a_commit_needs_an_open_gate_a_lease_a_voter_and_a_disk() {
     ] {
         assert_eq!(seen, Observation::Blocked(cause));
     }
+}
+
+#[test]
+fn a_long_wait_counts_from_its_beginning() {
+    let mut world = World::new();
+    let app = &world.map.databases[&world.app];
+    let seen = |quorum_wait_ms, backend_wait_ms| {
+        let followers = app.current.voters.iter().copied().collect();
+        let pulse = ReplicaPulse {
+            leads: true,
+            followers,
+            quorum_wait_ms,
+            backend_wait_ms,
+            ..ReplicaPulse::default()
+        };
+        let evidence = Evidence {
+            pulse: Some(&pulse),
+            is_open: true,
+            is_leased: true,
+            counts_logins: true,
+            ..Evidence::default()
+        };
+        observation::of(NodeId(1), app, &evidence)
+    };
+    let mut primary = world.start(1, 0);
+    world.see(&mut primary, &[(0, seen(0, 0)), (2_000, seen(900, 900)), (2_100, seen(0, 0))]);
+    world.see(&mut primary, &[(5_900, seen(900, 0)), (6_000, seen(1_000, 0)), (9_000, seen(0, 0))]);
+    world.see(&mut primary, &[(21_900, seen(0, 1_900)), (22_000, seen(0, 2_000)), (23_000, seen(0, 0))]);
+    assert_eq!(
+        world.tell(&mut primary, 24_000),
+        [(5_000, Some(9_000), NoVoter), (20_000, Some(23_000), NoLogin)]
+    );
+}
+
+#[test]
+fn a_voter_dates_the_fault_of_a_primary_that_only_asks_for_leases() {
+    let verdicts = NodeVerdicts {
+        faults: [(NodeId(1), NodeFault::Outbound(LinkFault::LargePackets))].into(),
+        ..NodeVerdicts::new()
+    };
+    // The second database was idle long before the fault.
+    for (last_wal_ms, from_ms) in [(50_000, 50_000), (1_000, 48_000)] {
+        let mut world = World::new();
+        let mut silence = WalSilence::default();
+        for now_ms in [last_wal_ms, 52_000] {
+            silence.note_flush(NodeId(2), &world.map.databases[&world.app], Lsn(7), now_ms);
+        }
+        assert_eq!(silence.duration_ms(world.app, 52_000), None);
+        silence.note_verdicts(&verdicts, 0, 52_000);
+        let electing = Observation::BlockedFor(Failover, silence.duration_ms(world.app, 53_000).unwrap());
+        let mut voter = world.start(2, 0);
+        world.see(&mut voter, &[(52_900, HEARING), (53_000, electing), (53_500, Observation::Writable)]);
+        assert_eq!(world.tell(&mut voter, 54_000), [(from_ms, Some(53_500), Failover)]);
+    }
+}
+
+#[test]
+fn a_faulty_node_whose_map_stopped_in_an_election_records_nothing() {
+    let mut world = World::new();
+    let Database { id: database, version, .. } = world.map.databases[&world.app];
+    let change = DatabaseChange::Elect { coordinator: NodeId(2) };
+    world.map.apply(Command::Reconfigure { database, version, change }).unwrap();
+    let evidence = Evidence { is_faulty: true, ..Evidence::default() };
+    let seen = observation::of(NodeId(3), &world.map.databases[&database], &evidence);
+    let mut faulty = world.start(3, 0);
+    world.see(&mut faulty, &[(1_000, seen), (60_000, seen)]);
+    assert_eq!(world.tell(&mut faulty, 60_000), []);
 }
 
 #[test]

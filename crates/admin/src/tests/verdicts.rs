@@ -1,0 +1,126 @@
+//! Status and orders while a machine half works. The primary is on n1, and n2 is asked.
+
+use super::fake::{disk_report, primary_report};
+use super::protocol::{Port, admin, port};
+use crate::AdminContext;
+use crate::verdicts::fault_by_heartbeats;
+use quorate_model::*;
+use tokio_postgres::Client;
+
+async fn sound_cluster() -> (Port, Client) {
+    let port = port().await;
+    let client = admin(&port).await;
+    let cluster = &port.cluster;
+    cluster
+        .apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+        .unwrap();
+    let placement = [1, 2, 3].map(NodeId).into();
+    cluster
+        .apply(Command::CreateDatabase { server: "s".into(), name: "app".into(), placement, now_ms: 0 })
+        .unwrap();
+    cluster.settle("app");
+    let map = cluster.map();
+    let primary = primary_report(&map, "app");
+    let database = &map.databases[&primary.database];
+    let standbys = database.current.voters.iter().map(|&replica| ReplicaReport {
+        replica,
+        node: database.node_of(replica).unwrap(),
+        role: InstanceRole::Standby,
+        streaming: Some(database.epoch),
+        ..primary.clone()
+    });
+    cluster.reports.lock().extend([primary.clone()].into_iter().chain(standbys));
+    cluster.disks.lock().extend((1..=4).map(|node| (NodeId(node), disk_report(DiskState::Healthy))));
+    (port, client)
+}
+
+fn fail(port: &Port, node: u64, fault: NodeFault) {
+    port.cluster.verdicts.lock().faults.insert(NodeId(node), fault);
+}
+
+fn silence(port: &Port, node: u64) {
+    port.cluster.usable.lock().remove(&NodeId(node));
+    port.cluster.disks.lock().remove(&NodeId(node));
+}
+
+/// Returns each problem's subject and code, and all sentences. The fake nodes report no tasks.
+async fn status(client: &Client) -> (Vec<String>, String) {
+    let mut problems = Vec::new();
+    let mut text = String::new();
+    for row in client.query("SHOW STATUS", &[]).await.unwrap() {
+        let Some(code) = row.get::<_, Option<&str>>("code").filter(|code| *code != "tasks_unknown") else {
+            continue;
+        };
+        let subject: &str = row.get("subject");
+        let name: &str = if subject == "cluster" { subject } else { row.get("name") };
+        problems.push(format!("{name} {code}"));
+        text += row.get::<_, &str>("detail");
+    }
+    (problems, text)
+}
+
+#[tokio::test]
+async fn waiting_commits_and_logins_are_problems_without_any_verdict() {
+    let (port, client) = sound_cluster().await;
+    assert_eq!(status(&client).await.0, [""; 0]);
+    port.cluster.reports.lock()[0].details.backend_wait_ms = 3_000;
+    assert_eq!(status(&client).await.0, ["s.app logins_waiting"]);
+    port.cluster.reports.lock()[0].details.quorum_wait_ms = 3_000;
+    assert_eq!(status(&client).await.0, ["s.app commits_waiting"]);
+}
+
+#[tokio::test]
+async fn the_primarys_link_is_blamed_and_not_its_secondaries() {
+    let (port, client) = sound_cluster().await;
+    fail(&port, 1, NodeFault::Inbound(LinkFault::LargePackets));
+    for report in port.cluster.reports.lock().iter_mut().skip(1) {
+        report.run = RunState::Impaired("its walreceiver hangs".to_owned());
+    }
+    let (problems, text) = status(&client).await;
+    assert_eq!(problems, ["s.app commits_stalled", "n1 node_link_faulty"]);
+    assert!(text.contains("full-sized") && !text.contains("n2") && !text.contains("n3"), "{text}");
+}
+
+#[tokio::test]
+async fn a_primary_behind_a_cut_is_neither_closed_nor_down() {
+    let (port, client) = sound_cluster().await;
+    silence(&port, 1);
+    assert_eq!(status(&client).await.0, ["s.app failing_over", "n1 node_suspect"]);
+    fail(&port, 2, NodeFault::Cut { peer: NodeId(1) });
+    assert_eq!(
+        status(&client).await.0,
+        ["cluster asked_node_faulty", "n2 link_broken", "s.app primary_unseen"]
+    );
+}
+
+#[tokio::test]
+async fn a_faulty_node_without_a_leader_speaks_only_of_itself() {
+    let (port, client) = sound_cluster().await;
+    let alone = [NodeId(2)].into();
+    let fault = fault_by_heartbeats(NodeId(2), &port.cluster.ring(), &alone).unwrap();
+    for node in [1, 3, 4] {
+        silence(&port, node);
+    }
+    assert_eq!(fault_by_heartbeats(NodeId(2), &port.cluster.ring(), &alone), None);
+    fail(&port, 2, fault);
+    *port.cluster.leaderless.lock() = true;
+    assert_eq!(status(&client).await.0, ["cluster asked_node_faulty", "n2 node_link_faulty"]);
+}
+
+#[tokio::test]
+async fn a_failed_node_is_no_target() {
+    let (port, client) = sound_cluster().await;
+    fail(&port, 3, NodeFault::Disk);
+    fail(&port, 4, NodeFault::Flapping);
+    for order in ["SWITCHOVER DATABASE s.app TO n3", "MOVE REPLICA s.app FROM n2 TO n4"] {
+        let error = client.batch_execute(order).await.unwrap_err();
+        assert!(error.as_db_error().unwrap().message().contains("takes no primary"), "{error:?}");
+    }
+    let seen = crate::fleet::observe(port.cluster.as_ref(), &port.cluster.map()).await;
+    assert_eq!(Vec::from_iter(seen.nodes.values().map(|node| node.is_faulty)), [false, false, true, true]);
+    let rows = client.query("SHOW NODES", &[]).await.unwrap();
+    let verdicts: Vec<&str> = rows.iter().map(|row| row.get("verdict")).collect();
+    assert_eq!(verdicts, ["ok", "ok", "disk", "flapping"]);
+    client.batch_execute("CREATE DATABASE s.second").await.unwrap();
+    assert_eq!(port.cluster.map().database_named("s", "second").unwrap().replicas.len(), 2);
+}

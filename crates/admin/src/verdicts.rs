@@ -1,0 +1,104 @@
+//! What the nodes' verdicts mean to an operator. Pure.
+
+use crate::context::RingRow;
+use crate::problems::{Problem, ProblemKind, ProblemSubject};
+use quorate_model::{BrokenLink, LinkFault, NodeFault, NodeId, NodeVerdicts, PartitionMap, SqlError};
+use std::collections::BTreeSet;
+
+/// All values of [`verdict_name`].
+pub const VERDICT_NAMES: [&str; 7] = ["ok", "inbound", "outbound", "cut", "disk", "stale map", "flapping"];
+/// A heartbeat of this age shows that its sender runs now.
+const FRESH_HEARTBEAT_MS: u64 = 300;
+const MAX_LISTED_LINKS: usize = 12;
+
+pub fn verdict_name(fault: Option<NodeFault>) -> &'static str {
+    match fault {
+        None => "ok",
+        Some(NodeFault::Inbound(_)) => "inbound",
+        Some(NodeFault::Outbound(_)) => "outbound",
+        Some(NodeFault::Cut { .. }) => "cut",
+        Some(NodeFault::Disk) => "disk",
+        Some(NodeFault::StaleMap) => "stale map",
+        Some(NodeFault::Flapping) => "flapping",
+    }
+}
+
+/// Completes a sentence about calls.
+fn symptom(fault: LinkFault) -> &'static str {
+    match fault {
+        LinkFault::NoAnswer => "get no answer",
+        LinkFault::LargePackets => "lose full-sized packets",
+        LinkFault::Slow => "are too slow",
+    }
+}
+
+pub(crate) fn describe_link(map: &PartitionMap, link: &BrokenLink) -> String {
+    format!("calls from {} to {} {}", map.name_of(link.from), map.name_of(link.to), symptom(link.fault))
+}
+
+/// Lists the broken links that begin or end at a node.
+pub(crate) fn broken_links(map: &PartitionMap, verdicts: &NodeVerdicts, node: NodeId) -> Option<String> {
+    let links = verdicts.broken_links.iter().filter(|link| link.from == node || link.to == node);
+    let texts = Vec::from_iter(links.take(MAX_LISTED_LINKS).map(|link| describe_link(map, link)));
+    (!texts.is_empty()).then(|| texts.join("; "))
+}
+
+pub(crate) fn fault_problem(map: &PartitionMap, node: NodeId, fault: NodeFault) -> Problem {
+    let of_link = |calls: &str, link: LinkFault| ProblemKind::NodeLinkFaulty {
+        symptom: format!("{calls} {}", symptom(link)),
+        suspects: match link {
+            LinkFault::NoAnswer => "firewall, address and cable",
+            LinkFault::LargePackets => "MTU and that of its switch port",
+            LinkFault::Slow => "load, bandwidth and packet loss",
+        },
+    };
+    let kind = match fault {
+        NodeFault::Inbound(link) => of_link("the other nodes' calls to it", link),
+        NodeFault::Outbound(link) => of_link("its calls to the other nodes", link),
+        NodeFault::Cut { peer } => ProblemKind::LinkBroken { peer: map.name_of(peer) },
+        NodeFault::Disk => ProblemKind::DiskSlow,
+        NodeFault::StaleMap => ProblemKind::NodeMapStale,
+        NodeFault::Flapping => ProblemKind::NodeFlapping,
+    };
+    Problem::new(ProblemSubject::Node(map.name_of(node)), kind)
+}
+
+/// A node's fault, unless it works again and only stays out.
+pub(crate) fn present_fault(verdicts: &NodeVerdicts, node: NodeId) -> Option<NodeFault> {
+    verdicts.fault(node).filter(|fault| *fault != NodeFault::Flapping)
+}
+
+/// Whether a known fault lies between `me` and `node`, so that its silence here says nothing about it.
+pub(crate) fn is_out_of_sight(verdicts: &NodeVerdicts, me: NodeId, node: NodeId) -> bool {
+    let is_cut = |end: NodeId, peer: NodeId| verdicts.fault(end) == Some(NodeFault::Cut { peer });
+    let has_faulty_link = matches!(verdicts.fault(me), Some(NodeFault::Inbound(_) | NodeFault::Outbound(_)));
+    node != me && (has_faulty_link || is_cut(me, node) || is_cut(node, me))
+}
+
+/// A node without any working call cannot learn its verdict. Heartbeats still show it that the others run.
+pub(crate) fn fault_by_heartbeats(
+    me: NodeId,
+    ring: &[RingRow],
+    answering: &BTreeSet<NodeId>,
+) -> Option<NodeFault> {
+    let is_heard = |row: &&RingRow| {
+        row.node != me
+            && row.state == "alive"
+            && row.last_heartbeat_ms.is_some_and(|ms| ms < FRESH_HEARTBEAT_MS)
+    };
+    let is_alone = answering.iter().all(|node| *node == me);
+    (is_alone && ring.iter().filter(is_heard).count() >= 2)
+        .then_some(NodeFault::Outbound(LinkFault::NoAnswer))
+}
+
+/// Refuses a failed node as the target of a switchover or a move.
+pub(crate) fn require_sound(
+    map: &PartitionMap,
+    verdicts: &NodeVerdicts,
+    node: NodeId,
+) -> Result<(), SqlError> {
+    let Some(fault) = verdicts.fault(node) else { return Ok(()) };
+    let problem = fault_problem(map, node, fault);
+    let message = format!("node \"{}\" takes no primary or replica now", map.name_of(node));
+    Err(SqlError::wrong_state(message).detail(problem.message()).hint(problem.next_step()))
+}
