@@ -45,13 +45,15 @@ pub enum Mutation {
     ForgetsChanges,
     /// Every replica that wakes starts as a primary, since all have stopped at the same checkpoint.
     AllWakeAsPrimaries,
+    /// A hung primary is restarted before it is fenced, and its recovery shows unacknowledged commits.
+    RestartsWithOpenGate,
 }
 
 pub const DAEMON: Decisions =
     Decisions { name: "the daemon's decisions", next: decide::next, mutation: Mutation::None };
 
 /// Each mutant must violate an invariant.
-pub const MUTANTS: [Decisions; 21] = [
+pub const MUTANTS: [Decisions; 27] = [
     Decisions { name: "accept F={S1}", next: accept_one_secondary, ..DAEMON },
     Decisions { name: "sync names before Joint", next: names_before_joint, ..DAEMON },
     Decisions { name: "Stable before the barrier", next: stable_before_barrier, ..DAEMON },
@@ -81,6 +83,16 @@ pub const MUTANTS: [Decisions; 21] = [
     },
     Decisions { name: "wake every replica as a primary", mutation: Mutation::AllWakeAsPrimaries, ..DAEMON },
     Decisions { name: "wake by any one replica", next: wake_by_any_replica, ..DAEMON },
+    Decisions { name: "rewind only when stable", next: rewind_when_stable, ..DAEMON },
+    Decisions { name: "take a rewound member for whole", next: complete_at_once, ..DAEMON },
+    Decisions { name: "never rebuild in place", next: never_drop, ..DAEMON },
+    Decisions { name: "cover by a dropped member", next: cover_by_dropped, ..DAEMON },
+    Decisions { name: "leave the primary out without a cover", next: leave_out_uncovered, ..DAEMON },
+    Decisions {
+        name: "restart a primary behind its open gate",
+        mutation: Mutation::RestartsWithOpenGate,
+        ..DAEMON
+    },
 ];
 
 /// Invents a fence reply with an empty WAL from the old primary as soon as one secondary has replied.
@@ -92,12 +104,7 @@ fn accept_one_secondary(
     let mut progress = progress.clone();
     if progress.fences.values().any(|f| f.position.is_some()) {
         for configuration in database.configurations() {
-            progress.fences.entry(configuration.primary).or_insert(Fenced {
-                position: Some(Position::default()),
-                role: InstanceRole::Unknown,
-                lease_left_ms: 0,
-                note: String::new(),
-            });
+            progress.fences.entry(configuration.primary).or_insert_with(empty_reply);
         }
     }
     decide::next(view, database, &progress)
@@ -215,4 +222,48 @@ fn attach_answered(view: &ClusterView<'_>, database: &Database, progress: &TermP
         _ => true,
     });
     acts
+}
+
+fn empty_reply() -> Fenced {
+    Fenced {
+        position: Some(Position::default()),
+        role: InstanceRole::Unknown,
+        lease_left_ms: 0,
+        note: String::new(),
+    }
+}
+
+/// Prepares no candidate as the source of a rewind.
+fn rewind_when_stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut acts = decide::next(view, database, progress);
+    if database.phase != Phase::Stable {
+        acts.retain(|act| !matches!(act, Decision::Order(Order { action: OrderAction::PrepareSource, .. })));
+    }
+    acts
+}
+
+/// Keeps a replica that cannot follow, although no other node can take a new one.
+fn never_drop(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut acts = decide::next(view, database, progress);
+    acts.retain(|act| !matches!(act, Decision::Propose { change: DatabaseChange::DropReplica { .. }, .. }));
+    acts
+}
+
+/// Counts a dropped member as fenced, since it can acknowledge nothing more.
+fn cover_by_dropped(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut progress = progress.clone();
+    let dropped = database.members().into_iter().filter(|r| !database.replicas.contains_key(r));
+    progress.fences.extend(dropped.map(|r| (r, empty_reply())));
+    decide::next(view, database, &progress)
+}
+
+/// Goes on without a stalled primary as soon as one secondary has replied.
+fn leave_out_uncovered(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
+    let is_marked = matches!(database.replicas[&database.current.primary].state, ReplicaState::Down { .. });
+    let next = if is_marked { accept_one_secondary } else { decide::next };
+    next(view, database, progress)
 }

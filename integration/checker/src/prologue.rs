@@ -184,3 +184,51 @@ pub fn voter_is_removed(bounds: &WriteBounds) -> Vec<WriteAction> {
         |state| is_stable(state, OLD),
     )
 }
+
+fn lose_node_of(replica: ReplicaId) -> [WriteAction; 2] {
+    [WriteAction::PowerOff(NodeId(replica.0)), WriteAction::Suspect(NodeId(replica.0))]
+}
+
+fn keeps_power_off(action: &WriteAction) -> bool {
+    !matches!(action, WriteAction::PowerOn(_))
+}
+
+fn is_old_divergent(state: &WritesState) -> bool {
+    state.replicas.get(&OLD).is_some_and(|r| r.fencing.run == RunState::Divergent)
+}
+
+/// Continues [`candidate_alone_has_it`]: the only voter is lost, and the former primary is found divergent.
+pub fn candidate_loses_its_voter(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = candidate_alone_has_it();
+    steps.extend(lose_node_of(OTHER));
+    extend_until(bounds, steps, keeps_power_off, is_old_divergent)
+}
+
+/// Continues [`candidate_loses_its_voter`] until the former primary has made room for a new replica.
+pub fn member_is_dropped(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there = |state: &WritesState| !state.replicas.contains_key(&OLD);
+    extend_until(bounds, candidate_loses_its_voter(bounds), keeps_power_off, is_there)
+}
+
+/// Of two replicas, the former primary is divergent, and is the candidate's only voter. The third node is lost.
+pub fn only_voter_is_divergent(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = vec![
+        WriteAction::Write(OLD),
+        WriteAction::Ship(OLD, NEW),
+        WriteAction::Acknowledge(OLD),
+        WriteAction::Write(OLD),
+        WriteAction::Suspect(NodeId(OLD.0)),
+    ];
+    steps.extend(lose_node_of(OTHER));
+    let may = |action: &WriteAction| keeps_power_off(action) && respects_isolation(action, &[OLD].into());
+    let steps = extend_until(bounds, steps, may, |state| state.replicas[&NEW].fencing.leading.is_some());
+    extend_until(bounds, steps, keeps_power_off, is_old_divergent)
+}
+
+/// Continues [`former_primary_is_divergent`]: the new primary's node is lost before the rewind.
+pub fn successor_is_lost(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = former_primary_is_divergent(bounds);
+    steps.extend(lose_node_of(NEW));
+    let is_there = |state: &WritesState| state.replicas[&OTHER].fencing.leading.is_some();
+    extend_until(bounds, steps, keeps_power_off, is_there)
+}

@@ -7,7 +7,7 @@ use crate::property;
 use crate::regions::{self, RegionBounds, RegionsModel};
 use crate::run::{SearchEnd, SearchLimits, SearchResult, run};
 use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel, invariants};
-use quorate_model::ReplicaId;
+use quorate_model::{NodeId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const HEAL_ONE_IN: u64 = 509;
 /// The same for the small model whose main question is recovery.
 const HEAL_LAST_COPY_ONE_IN: u64 = 5;
+/// The same for the models that recover without one node.
+const HEAL_WITHOUT_NODE_ONE_IN: u64 = 23;
 
 /// For the small models and the mutants: four times the largest. The tests give them only spare processor time, so a
 /// clock cannot judge them.
@@ -26,8 +28,17 @@ const REGIONS: &str = "regions";
 const LAST_COPY: &str = "the last copy";
 
 /// The smaller models, which `make test` checks.
-pub const QUICK_MODELS: [&str; 7] =
-    ["failover", "voters change", "late orders", "switchover", "sleep of two copies", LAST_COPY, REGIONS];
+pub const QUICK_MODELS: [&str; 9] = [
+    "failover",
+    "voters change",
+    "late orders",
+    "switchover",
+    "sleep of two copies",
+    LAST_COPY,
+    "two of three",
+    "a divergent voter",
+    REGIONS,
+];
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -92,6 +103,9 @@ fn quiet() -> WriteBounds {
         quorum_lost: false,
         cut_off: BTreeSet::new(),
         leases: false,
+        in_place: false,
+        gone: None,
+        stalls: false,
     }
 }
 
@@ -115,6 +129,11 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
     };
     let divergent = prologue::former_primary_is_divergent(&rewound);
     let begun = |name, (bounds, prologue): Start| (name, bounds, prologue);
+    let without_voter = |name, bounds| begun(name, begin(bounds, prologue::candidate_loses_its_voter));
+    let divergent_voter = |name, bounds: WriteBounds| {
+        begun(name, begin(WriteBounds { voters: 1, copies: 2, ..bounds }, prologue::only_voter_is_divergent))
+    };
+    let without_successor = WriteBounds { gone: Some(NodeId(2)), elections: 3, ..two_of_three(some) };
     vec![
         ("failover", WriteBounds { faults: 1 + most, elections: 1 + some, ..quiet() }, Vec::new()),
         (
@@ -196,6 +215,15 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
         begun("a voter less", voter_less(1 + some)),
         begun("an old record", old_record(1 + some)),
         begun(LAST_COPY, last_copy()),
+        without_voter("two of three", two_of_three(0)),
+        without_voter("two of three with a fault", two_of_three(1 + some)),
+        without_voter("the third returns", WriteBounds { gone: None, ..two_of_three(some) }),
+        without_voter("a rebuild in place", rebuilt_in_place(some)),
+        divergent_voter("a divergent voter", two_of_three(0)),
+        divergent_voter("a divergent voter with a fault", two_of_three(1 + some)),
+        divergent_voter("a dropped voter", rebuilt_in_place(1 + some)),
+        begun("a lost successor", begin(without_successor, prologue::successor_is_lost)),
+        ("a stalled primary", WriteBounds { stalls: true, faults: some, ..quiet() }, Vec::new()),
     ]
 }
 
@@ -205,6 +233,24 @@ type Start = (WriteBounds, Vec<WriteAction>);
 fn begin(bounds: WriteBounds, prologue: fn(&WriteBounds) -> Vec<WriteAction>) -> Start {
     let steps = prologue(&bounds);
     (bounds, steps)
+}
+
+/// Three nodes, of which one is gone for good. The prologues use two faults.
+fn two_of_three(more_faults: u8) -> WriteBounds {
+    WriteBounds {
+        writes: 2,
+        elections: 2,
+        faults: 2 + more_faults,
+        kinds: [ModelFault::Crash, ModelFault::Depose].into(),
+        rewinds: true,
+        in_place: true,
+        gone: Some(NodeId(3)),
+        ..quiet()
+    }
+}
+
+fn rebuilt_in_place(more_faults: u8) -> WriteBounds {
+    WriteBounds { rewinds: false, built: 1, ..two_of_three(more_faults) }
 }
 
 /// Four replicas, one of them a learner, with leases.
@@ -299,6 +345,9 @@ fn describe_bounds(b: &WriteBounds) -> String {
             words.push(format!("{count} {what}"));
         }
     }
+    if b.gone.is_some() {
+        words.push("a node gone for good".to_owned());
+    }
     if b.leases {
         words.push("leases".to_owned());
     }
@@ -324,7 +373,11 @@ pub fn checks(
     for (name, bounds, prologue) in of_writes(size).into_iter().filter(|(name, ..)| wanted(name)) {
         let bound = describe_bounds(&bounds);
         let properties = invariants::properties(bounds.leases).iter().map(|p| p.name).collect();
-        let heal_one_in = if name == LAST_COPY { HEAL_LAST_COPY_ONE_IN } else { HEAL_ONE_IN };
+        let heal_one_in = match name {
+            LAST_COPY => HEAL_LAST_COPY_ONE_IN,
+            _ if bounds.gone.is_some() => HEAL_WITHOUT_NODE_ONE_IN,
+            _ => HEAL_ONE_IN,
+        };
         let model = WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, decisions::DAEMON) };
         let healed = model.healed.clone();
         let outcome = run(model, limits);
@@ -412,6 +465,19 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
             (WriteBounds { voters: 1, copies: 2, sleeps: 1, writes: 0, ..quiet() }, Vec::new(), 0)
         }
         "wake by any one replica" => (WriteBounds { sleeps: 1, writes: 0, ..suspect }, Vec::new(), 0),
+        "rewind only when stable" => begun(begin(two_of_three(0), prologue::candidate_loses_its_voter), 1),
+        "take a rewound member for whole" => {
+            begun(begin(two_of_three(0), prologue::candidate_loses_its_voter), 0)
+        }
+        "never rebuild in place" => begun(begin(rebuilt_in_place(0), prologue::candidate_loses_its_voter), 1),
+        "cover by a dropped member" => {
+            let bounds = WriteBounds { gone: None, built: 0, kinds: suspect.kinds, ..rebuilt_in_place(1) };
+            begun(begin(bounds, prologue::member_is_dropped), 0)
+        }
+        "leave the primary out without a cover" => (WriteBounds { stalls: true, ..quiet() }, Vec::new(), 0),
+        "restart a primary behind its open gate" => {
+            (WriteBounds { kinds: [ModelFault::Crash].into(), ..suspect }, Vec::new(), 0)
+        }
         _ => (suspect, Vec::new(), 0),
     };
     WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, mutant) }

@@ -29,6 +29,9 @@ pub const FAILOVER: &[&str] = &[
     "promoting::after_record_stabilize",
 ];
 
+/// The further steps of a failover that has lost its voter. The tests of rewinds lose the coordinator there.
+pub const REPAIR: &[&str] = &["promoting::after_prepare_source", "promoting::after_record_mark"];
+
 #[test]
 fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
     lose_coordinators(is_chosen_place);
@@ -55,7 +58,7 @@ fn lose_coordinators(is_chosen: fn(usize, bool) -> bool) {
                 passed.collect(cluster.nodes()).await?;
             }
         }
-        passed.check_covered(&["electing", "promoting"], &[FAILOVER])?;
+        passed.check_covered(&["electing", "promoting"], &[FAILOVER, REPAIR])?;
         end(cluster, ledger).await
     });
 }

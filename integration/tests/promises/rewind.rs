@@ -1,11 +1,13 @@
 //! Promise: a former primary whose WAL diverged is rewound and rejoins under the same id, without its
-//! unacknowledged writes. If the rewind is interrupted, the replica is dropped and rebuilt.
+//! unacknowledged writes. If the rewind is interrupted, the replica is dropped and rebuilt. Two of three nodes
+//! open their database in this way without the third.
 
+use crate::coordinator_loss::{REPAIR, arrange};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, copies, leftovers, nemesis, size, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, copies, failpoints, leftovers, nemesis, size, wait, with_cluster,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,6 +39,99 @@ fn a_former_primary_is_rewound_and_votes_again() {
     });
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn a_failover_that_loses_its_voter_rewinds_the_former_primary() {
+    with_cluster(three_nodes(), async |cluster| {
+        create_tables(cluster).await?;
+        let (former, gone) = lose_the_voter_of_a_failover(cluster).await?;
+        commits_with(cluster, &former, &gone).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn two_of_three_nodes_open_after_a_power_cut() {
+    with_cluster(three_nodes(), async |cluster| {
+        create_tables(cluster).await?;
+        let former = kill_node_with_a_tail(cluster).await?;
+        let view = cluster.wait_failover(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;
+        let gone = view.primary()?.node.clone();
+        let third =
+            view.replicas.iter().find(|r| r.node != gone && r.node != former.node).context("a third")?;
+        nemesis::kill_node(cluster, &gone)?;
+        nemesis::kill_node(cluster, &third.node)?;
+        cluster.launch_node(&former.node)?;
+        cluster.start_node(&third.node).await?;
+        commits_with(cluster, &former, &gone).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_rewind_before_the_barrier_survives_its_coordinator() {
+    for point in REPAIR {
+        with_cluster(three_nodes(), async |cluster| {
+            create_tables(cluster).await?;
+            let (former, gone) = lose_the_voter_of_a_failover(cluster).await?;
+            let leader = failpoints::leader_of(&cluster.others(&gone)).await?;
+            failpoints::arm(&leader, point).await?;
+            failpoints::wait_dead(cluster, &leader, point).await?;
+            cluster.start_node(&leader.name).await?;
+            commits_without(cluster, &former, &gone).await.map(drop)
+        });
+    }
+}
+
+fn three_nodes() -> ClusterOptions {
+    let settings = vec![("replace_after_s", "3600".to_owned())];
+    ClusterOptions { nodes: 3, failpoints: true, settings, ..ClusterOptions::default() }
+}
+
+async fn create_tables(cluster: &Cluster) -> anyhow::Result<()> {
+    let session = cluster.nodes()[0].app().session().await?;
+    session.run("CREATE TABLE tail (n int, filler text); CREATE TABLE kept AS SELECT 1 AS n").await?;
+    Ok(())
+}
+
+/// Leaves a promoted candidate and the divergent former primary running. Returns the latter, and the lost node.
+async fn lose_the_voter_of_a_failover(cluster: &mut Cluster) -> anyhow::Result<(ReplicaRow, String)> {
+    const POINT: &str = "promoting::after_promote";
+    let (leader, before) = arrange(cluster, false).await?;
+    failpoints::arm(&leader, POINT).await?;
+    let former = kill_node_with_a_tail(cluster).await?;
+    failpoints::wait_dead(cluster, &leader, POINT).await?;
+    let other = before.secondaries().find(|r| r.node != leader.name).context("another secondary")?;
+    let is_voter = copies::query(other, "app", "SELECT pg_is_in_recovery()::text").await? == "true";
+    if is_voter {
+        nemesis::kill_node(cluster, &other.node)?;
+        cluster.launch_node(&leader.name)?;
+    }
+    cluster.start_node(&former.node).await?;
+    Ok((former, if is_voter { other.node.clone() } else { leader.name }))
+}
+
+/// Like [`commits_without`], and the former primary must have been rewound instead of rebuilt.
+async fn commits_with(cluster: &mut Cluster, former: &ReplicaRow, gone: &str) -> anyhow::Result<()> {
+    let whole = commits_without(cluster, former, gone).await?;
+    ensure!(whole.replicas.iter().any(|r| r.replica == former.replica), "it was rebuilt: {whole:?}");
+    Ok(())
+}
+
+/// Commits while `gone` is off, then starts that node and compares all copies.
+async fn commits_without(
+    cluster: &mut Cluster,
+    former: &ReplicaRow,
+    gone: &str,
+) -> anyhow::Result<DatabaseView> {
+    cluster.wait_failover(DEMO_DATABASE, gone, HEAL_LIMIT).await?;
+    cluster.node(&former.node)?.app().session().await?.run("INSERT INTO kept VALUES (2)").await?;
+    cluster.start_node(gone).await?;
+    let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    agree(&whole, "0 of the tail, 2 kept").await?;
+    Ok(whole)
+}
+
 /// A replica whose rewind is interrupted is replaced by one with a new id.
 async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
     let primary = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.clone();
@@ -62,6 +157,19 @@ async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Kills the primary while it has WAL that no standby has, and returns it.
 async fn lose_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
+    let former = kill_with_a_tail(cluster, |former| nemesis::kill_postmaster(former).map(drop)).await?;
+    cluster.wait_failover(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;
+    Ok(former)
+}
+
+async fn kill_node_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
+    kill_with_a_tail(cluster, |former| nemesis::kill_node(cluster, &former.node).map(drop)).await
+}
+
+async fn kill_with_a_tail(
+    cluster: &Cluster,
+    kill: impl FnOnce(&ReplicaRow) -> anyhow::Result<()>,
+) -> anyhow::Result<ReplicaRow> {
     let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let former = before.primary()?.clone();
     let stopped = nemesis::stop_instances(before.secondaries())?;
@@ -75,10 +183,9 @@ async fn lose_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
     .await?;
     ensure!(!commit.is_finished(), "a commit was answered without a secondary");
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
-    nemesis::kill_postmaster(&former)?;
+    kill(&former)?;
     stopped.undo()?;
     ensure!(commit.await?.is_err(), "a commit that nobody acknowledged was called a success");
-    cluster.wait_failover(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;
     Ok(former)
 }
 

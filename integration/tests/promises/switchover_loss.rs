@@ -1,7 +1,9 @@
 //! Promise: the coordinator may die at any step of a switchover, on the primary's node or another. Its
 //! successor moves the primary to the requested node, and no acknowledged commit is lost.
 
-use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, check_event, end, is_chosen_place};
+use crate::coordinator_loss::{
+    FAILOVER, GAP_LIMIT, REPAIR, arrange, begin, check_event, end, is_chosen_place,
+};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
@@ -46,7 +48,7 @@ fn lose_coordinators(is_chosen: fn(usize, bool) -> bool) {
             }
         }
         let scopes = ["electing", "promoting", "switching", "switchover"];
-        passed.check_covered(&scopes, &[BEFORE, FAILOVER, AFTER])?;
+        passed.check_covered(&scopes, &[BEFORE, FAILOVER, REPAIR, AFTER])?;
         end(cluster, ledger).await
     });
 }

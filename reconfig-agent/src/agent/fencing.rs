@@ -408,7 +408,11 @@ impl FencingState {
     pub fn next_task(&self, me: ReplicaId, record: &Database) -> ReplicaTask {
         let term = record.epoch.term();
         let settled = matches!(record.phase, Phase::Stable | Phase::Joint | Phase::Creating);
-        if self.run == RunState::Divergent && settled && rewinders(record).contains(&me) {
+        // An elected primary may need a rewound or new replica for its barrier (safety:repair-before-open).
+        let repairs = matches!(record.phase, Phase::Promoting { .. })
+            && (record.learners().next().is_some() || !rewinders(record).is_empty());
+        let has_source = settled || repairs;
+        if self.run == RunState::Divergent && has_source && rewinders(record).contains(&me) {
             return match route(record) {
                 Some(route) if route.primary != me && self.promise <= route.epoch => {
                     ReplicaTask::Rewind(route)
@@ -423,7 +427,7 @@ impl FencingState {
         match role {
             InstanceRole::Primary if record.current.primary == me => {
                 let is_newest = record.epoch >= self.membership_epoch;
-                if settled && is_newest && self.promise <= term && self.leading == Some(term) {
+                if has_source && is_newest && self.promise <= term && self.leading == Some(term) {
                     return ReplicaTask::Admit(admissible(record, me));
                 }
                 ReplicaTask::Nothing

@@ -154,11 +154,16 @@ fn placeholders(
         members.filter(|r| *r != winner && database.replicas.contains_key(r))
     };
     let may_follow: BTreeSet<ReplicaId> =
-        others().filter(|r| !ballot.divergent.contains(r)).take(wanted).collect();
+        others().filter(|r| !ballot.divergent.contains(r) && !database.is_barred(*r)).take(wanted).collect();
     if !may_follow.is_empty() {
         return may_follow;
     }
-    others().max_by_key(|r| (positions.get(r).map(Position::rank), *r)).into_iter().collect()
+    let most_advanced = others().max_by_key(|r| (positions.get(r).map(Position::rank), *r));
+    // A dropped voter keeps its place until its successor is built.
+    most_advanced
+        .or_else(|| database.current.voters.iter().copied().find(|r| *r != winner))
+        .into_iter()
+        .collect()
 }
 
 /// Whether a WAL that ends at `position` is a prefix of the winner's, according to the recorded history.

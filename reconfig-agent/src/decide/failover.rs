@@ -235,7 +235,11 @@ pub(super) fn awaited(
             if *r == incumbent {
                 return !answered && waited < view.timers.incumbent_grace;
             }
-            (members.contains(r) || learners_count) && !answered && waited < view.timers.grace
+            // A member can stay as a placeholder, but a learner that is late would need another election.
+            let is_only_voter =
+                others == 0 && !members.contains(r) && view.health(database, *r) == ReplicaHealth::Healthy;
+            let limit = if is_only_voter { view.timers.report_stale } else { view.timers.grace };
+            (members.contains(r) || learners_count) && !answered && waited < limit
         })
         .collect()
 }
@@ -285,7 +289,8 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
             && latest.report.run.is_responsive()
             && latest.report.role == InstanceRole::Standby
     });
-    if refused && follows {
+    // While a voter is under repair, the candidate gets no order that it could refuse.
+    if follows && (refused || database.has_voter_under_repair()) {
         return restart(format!("candidate {candidate} was restarted"));
     }
     let lineage = lineage(database, promoted);
@@ -298,24 +303,25 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     );
     let mut acts: Vec<Decision> = database
         .copies()
-        .filter(|r| *r != candidate && !progress.divergent.contains(r))
+        .filter(|r| *r != candidate && may_attach(view, database, progress, *r))
         .filter(|r| progress.attached.get(r).is_none_or(|at| has_detached(view, database, *r, *at)))
-        // A replica that missed the fence is attached too: the order includes the promise, and the fence is
-        // not repeated.
-        .filter(|r| progress.fences.contains_key(r) || view.health(database, *r) == ReplicaHealth::Healthy)
         .filter_map(|r| {
             let node = database.node_of(candidate)?;
             let what = OrderAction::Attach { primary: candidate, node, history: history.clone() };
             order(view, database, progress, r, what)
         })
         .collect();
-    if !progress.passed_barrier_of(database.epoch) {
+    // The acknowledgement of an incomplete or dropped voter proves nothing (safety:only-voters-count).
+    let is_blocked = database.has_voter_under_repair();
+    if is_blocked || !progress.passed_barrier_of(database.epoch) {
         let is_out = |voter| view.node_fault(database, voter).is_some();
         if let Some(act) = eviction::replace_voters(view, database, progress, is_out) {
             return vec![act];
         }
-        acts.extend(order(view, database, progress, candidate, barrier(database)));
-        acts.extend(placeholders::replace(view, database, progress));
+        acts.extend(order(view, database, progress, candidate, barrier(database)).filter(|_| !is_blocked));
+        let lineage: Vec<HistoryEntry> = database.lineage.iter().cloned().chain(lineage).collect();
+        let history = placeholders::CandidateHistory { full: &history, lineage: &lineage };
+        acts.extend(placeholders::replace(view, database, progress, &history));
         return acts;
     }
     // A former primary whose node answered the fence has closed its gate and dropped its lease by itself.
@@ -333,6 +339,19 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         note: EventDraft::Reconfigured,
     });
     acts
+}
+
+/// A replica that missed the fence is attached too: the order includes the promise, and the fence is not repeated. One
+/// that has refused, or awaits its rewind, is left alone until it runs again.
+fn may_attach(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    replica: ReplicaId,
+) -> bool {
+    let is_left_alone = progress.divergent.contains(&replica) || database.is_barred(replica);
+    view.instance_health(database, replica) == ReplicaHealth::Healthy
+        || !is_left_alone && (progress.fences.contains_key(&replica) || is_divergent(view, replica))
 }
 
 /// Whether an attached replica has stopped streaming, as after a restart, and needs the order again.

@@ -1,12 +1,12 @@
 //! The phases Stable and Joint: detects a failed primary, and runs operations and repairs in order of priority.
 
 use super::decision::{Decision, EventDraft, order};
-use super::loss::{has_failed, is_down, is_lost_for_good, lost, needs_replacement};
+use super::loss::{is_down, lost};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{eviction, membership, operations, ownership, repair, sleep};
+use super::{eviction, membership, operations, ownership, placeholders, repair, sleep};
 use quorate_model::{
     Configuration, Database, DatabaseChange, EventKind, InstanceRole, NodeFault, Phase, ReplicaId, RunState,
     SettingOwner,
@@ -134,21 +134,9 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
         .or_else(|| repair::restore_replica(view, database, progress))
         .or_else(|| membership::drop_lost_learner(view, database))
         .or_else(|| membership::adjust_replica_count(view, database))
-        .or_else(|| elect_without_voters(view, database))
+        .or_else(|| placeholders::restore_quorum(view, database, progress))
         .or_else(|| sleep::begin(view, database));
     act.into_iter().collect()
-}
-
-/// Every voter is lost and no node is free for a learner. No change of voters can pass its barrier, so only an election
-/// can free the node of a failed voter.
-fn elect_without_voters(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
-    let Configuration { primary, voters, .. } = &database.current;
-    let is_stuck = voters.iter().any(|r| has_failed(view, *r))
-        && voters.iter().all(|r| is_lost_for_good(view, database, *r))
-        && database.learners().all(|r| needs_replacement(view, database, r));
-    is_stuck.then(|| {
-        Decision::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary))
-    })
 }
 
 /// A lone primary gets its first voter by an election: it holds no lease, so it must be fenced before another
@@ -210,18 +198,11 @@ pub fn joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgres
     if let Some(trigger) = primary_fault(view, database, progress) {
         return fail_over(view, database, trigger);
     }
-    // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change
-    // (safety:fence-covers-all).
-    if !progress.passed_barrier_of(database.epoch)
-        && database.current.voters.iter().all(|r| is_lost_for_good(view, database, *r))
-    {
-        let reason = "every voter of the change under way is lost".to_owned();
-        return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];
-    }
     if !progress.passed_barrier_of(database.epoch) {
         let is_out = |voter| lost(view, database, voter) || view.node_fault(database, voter).is_some();
         let act = eviction::next_step(view, database, progress)
-            .or_else(|| eviction::replace_voters(view, database, progress, is_out));
+            .or_else(|| eviction::replace_voters(view, database, progress, is_out))
+            .or_else(|| placeholders::restore_quorum(view, database, progress));
         if let Some(act) = act {
             return vec![act];
         }

@@ -1,113 +1,247 @@
-//! A primary was elected and none of its voters can acknowledge the barrier: the voters are only placeholders. They are
-//! replaced by new replicas, or given up by a forced recovery.
+//! No voter can acknowledge a commit, so the voters are only placeholders. Another replica is rewound or built to replace
+//! them, or a forced recovery gives them up.
 
 use super::decision::{Decision, EventDraft};
-use super::loss::{has_failed, is_abandoned, is_divergent, is_down, is_lost_for_good};
+use super::loss::{
+    has_failed, is_abandoned, is_divergent, is_down, is_lost_for_good, lost, needs_replacement,
+};
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{allocation, recovery};
-use quorate_model::{Configuration, Database, DatabaseChange, EventKind, ReplicaId, RunState};
+use super::{allocation, recovery, rewind};
+use quorate_model::position::{Relation, relate};
+use quorate_model::{
+    Configuration, Database, DatabaseChange, EventKind, Feature, HistoryEntry, InstanceRole, NodeFault,
+    Phase, Position, ReplicaId, RunState,
+};
 
-/// Builds a learner while no voter of the new configuration responds. The barrier waits until a voter returns
-/// or another election makes the learner a voter.
-pub(super) fn replace(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
-    let candidate = database.current.primary;
-    let live = |r: &ReplicaId| {
-        view.health(database, *r) == ReplicaHealth::Healthy && !progress.divergent.contains(r)
-    };
-    let waited = view.now_ms.saturating_sub(progress.entered_ms);
-    if database.current.voters.iter().any(live) || waited < view.timers.shrink_after {
-        return Vec::new();
-    }
-    let learners: Vec<ReplicaId> = database.copies().filter(|r| !database.current.contains(*r)).collect();
-    if let Some(ready) = learners.iter().find(|r| view.is_ready(database, **r)) {
-        return vec![Decision::Elect(Trigger::new(
-            format!("{ready} was built to replace the voters of {candidate}"),
-            view.me,
-            candidate,
-        ))];
-    }
-    let answers = |r: &ReplicaId| {
-        !is_down(view, database, *r) && view.report(*r).is_some_and(|x| x.run.is_responsive())
-    };
-    if !database.current.voters.iter().any(answers)
-        && let Some(act) = recovery::recover_from_promoting(view, database)
-    {
-        return vec![act];
-    }
-    // A divergent, barred or failed replica cannot become a voter in this term.
-    let is_lost = |r: ReplicaId| {
-        progress.divergent.contains(&r) || database.is_barred(r) || view.is_failed_or_divergent(r)
-    };
-    let is_stuck = |r: ReplicaId| {
-        view.report(r).is_none_or(|x| x.run != RunState::Building) && is_lost_for_good(view, database, r)
-    };
-    let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r) && !is_stuck(*r));
-    // A reboot is cheaper than a base backup, but it does not repair a divergent replica.
-    let may_return =
-        database.copies().any(|r| r != candidate && !is_lost(r) && !is_abandoned(view, database, r));
-    if building
-        || may_return && waited.min(view.since_progress(database.members())) < view.timers.replace_after
-    {
-        return Vec::new();
-    }
-    // If every node holds a replica, a lost one is dropped. A failed member answers no fence, so no cover
-    // needs it.
-    let members = database.members();
-    let droppable =
-        || learners.iter().copied().find(|r| is_lost(*r) && (!members.contains(r) || has_failed(view, *r)));
-    allocation::allocate(view, database)
-        .or_else(|| Some(drop_lost(droppable().or_else(|| redundant_copy(database, progress, &learners))?)))
-        .or_else(|| drop_redundant_voter(view, database, progress))
-        .or_else(|| release_failed(view, database, progress))
-        .or_else(|| allocation::allocate_second(view, database))
-        .into_iter()
-        .collect()
+/// The histories of a promoted candidate. The map has neither yet.
+pub(super) struct CandidateHistory<'a> {
+    /// Standbys are checked against this one, which has every epoch row.
+    pub full: &'a [HistoryEntry],
+    /// The map will record this one. It also places a former primary whose last epoch row reached nobody.
+    pub lineage: &'a [HistoryEntry],
 }
 
-/// The least advanced replica that cannot follow, if another such replica is at least as advanced.
-///
-/// It can be dropped, because every WAL of equal or higher rank holds all that it acknowledged. Within one
-/// term the higher WAL is the longer one; across terms, the later primary was elected by a cover of the
-/// earlier term. The most advanced one stays until the barrier, so each acknowledged commit remains on a
-/// replica besides the candidate.
-fn redundant_copy(database: &Database, progress: &TermProgress, among: &[ReplicaId]) -> Option<ReplicaId> {
-    let rank = |r: ReplicaId| {
-        let known = progress.divergent.contains(&r) && !database.is_barred(r);
-        Some((progress.fences.get(&r).filter(|_| known)?.position?.rank(), r))
-    };
-    let highest = database.copies().filter_map(rank).max()?;
-    among.iter().filter_map(|r| rank(*r)).filter(|lower| *lower < highest).min().map(|(_, r)| r)
-}
-
-/// Starts an election if no replica can be dropped because all are voters that cannot follow. The election
-/// keeps only the most advanced of them.
-fn drop_redundant_voter(
+/// Stable and Joint with every voter lost, when no learner can take over. Only an election may abandon a change
+/// (safety:fence-covers-all) or free a member for its repair, which [`replace`] then carries out.
+pub(super) fn restore_quorum(
     view: &ClusterView<'_>,
     database: &Database,
     progress: &TermProgress,
 ) -> Option<Decision> {
-    let voters: Vec<ReplicaId> = database.current.voters.iter().copied().collect();
-    let known = voters.iter().all(|r| progress.divergent.contains(r) && is_divergent(view, *r));
-    let spare = redundant_copy(database, progress, &voters).filter(|_| known)?;
-    let reason = format!("{spare} cannot follow, and its node is wanted for a copy that can");
-    Some(Decision::Elect(Trigger::new(reason, view.me, database.current.primary)))
+    let Configuration { primary, voters, .. } = &database.current;
+    let is_joint = database.phase == Phase::Joint;
+    let is_barrier_late = is_joint && view.now_ms >= progress.entered_ms + view.timers.shrink_after;
+    let is_lost = |r: &ReplicaId| {
+        lost(view, database, *r)
+            || view.is_failed_or_divergent(*r)
+            || is_barrier_late && is_away(view, database, *r)
+    };
+    if voters.is_empty() || !voters.iter().all(is_lost) {
+        return None;
+    }
+    let election = || elect(view, database, format!("every voter of {primary} is lost"));
+    if is_joint {
+        let can_repair = others(database).any(|r| is_broken(view, database, r));
+        return (can_repair || voters.iter().all(|r| is_overdue(view, database, *r))).then(election);
+    }
+    if !database.learners().all(|r| is_away(view, database, r) || needs_replacement(view, database, r)) {
+        return None;
+    }
+    if voters.iter().any(|r| is_broken(view, database, *r)) {
+        return voters
+            .iter()
+            .all(|r| is_away(view, database, *r) || is_overdue(view, database, *r))
+            .then(election);
+    }
+    let are_gone = voters.iter().all(|r| {
+        is_away(view, database, *r) && !view.is_cut_off(database, *r) && is_overdue(view, database, *r)
+    });
+    are_gone.then(|| allocation::allocate(view, database)).flatten()
 }
 
-/// A failed voter occupies a node that could take a new replica. An election names another placeholder, after which the
-/// failed one can be dropped.
-fn release_failed(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<Decision> {
+/// Promoting: finds a voter for the barrier while none of the new configuration responds.
+pub(super) fn replace(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    history: &CandidateHistory<'_>,
+) -> Option<Decision> {
     let Configuration { primary, voters, .. } = &database.current;
-    let failed = voters.iter().find(|r| has_failed(view, **r))?;
+    let has_live_voter =
+        voters.iter().any(|r| is_healthy(view, database, *r) && !progress.divergent.contains(r));
+    let is_blocked = database.has_voter_under_repair();
+    let waited = view.now_ms.saturating_sub(progress.entered_ms);
+    if has_live_voter && !is_blocked || waited < view.timers.shrink_after {
+        return None;
+    }
+    if let Some(act) = rewind::finish(view, database, history.full) {
+        return Some(act);
+    }
+    let successor = others(database).find(|r| {
+        view.is_ready(database, *r) && !is_away(view, database, *r) && (is_blocked || !voters.contains(r))
+    });
+    if let Some(ready) = successor {
+        return Some(elect(view, database, format!("{ready} is ready to replace the voters of {primary}")));
+    }
+    if has_live_voter {
+        return None;
+    }
+    let answers = |r: &ReplicaId| {
+        !is_down(view, database, *r) && view.report(*r).is_some_and(|x| x.run.is_responsive())
+    };
+    if !voters.iter().any(answers)
+        && let Some(act) = recovery::recover_from_promoting(view, database)
+    {
+        return Some(act);
+    }
+    repair(view, database, progress, history)
+}
+
+/// Repairs one replica at a time: by a rewind, on a free node, or in place (safety:repair-before-open).
+///
+/// The one with the least to lose comes first. A WAL holds all acknowledged commits of any WAL of lower rank, so those
+/// commits stay on a second replica for as long as another repair is possible.
+fn repair(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    history: &CandidateHistory<'_>,
+) -> Option<Decision> {
+    let Configuration { primary, voters, .. } = &database.current;
+    let is_supported = view.map.supports(Feature::Verdicts);
+    let members = database.members();
+    let floor = |r: ReplicaId| {
+        let floor =
+            rewind::floor_in(view, history.full, r).or_else(|| rewind::floor_in(view, history.lineage, r));
+        floor.filter(|_| is_supported)
+    };
+    // Only the intact WAL of a member can serve a later election.
+    let value = |r: ReplicaId| {
+        let counts = members.contains(&r) && !database.is_barred(r) && !has_failed(view, r);
+        counts.then(|| (end_of(view, progress, r).map(|end| end.rank()), r))
+    };
+    let broken = || others(database).filter(|r| is_broken(view, database, *r));
+    let allocate = || allocation::allocate(view, database);
+    let allocate_second = || allocation::allocate_second(view, database);
+    let is_under_way = others(database)
+        .any(|r| (!voters.contains(&r) || database.is_barred(r)) && is_coming(view, database, r));
+    // Nothing is given up for a candidate that may be unable to supply it again.
+    let is_source_sound =
+        view.report(*primary).is_some_and(|x| x.is_healthy() && x.role == InstanceRole::Primary)
+            && view.node_fault(database, *primary) != Some(NodeFault::Disk)
+            && !view.map.is_damaged(database, *primary);
+    let first = broken().min_by_key(|r| (value(*r), floor(*r).is_none(), voters.contains(r)));
+    let Some(replica) = first.filter(|_| is_source_sound) else {
+        if is_under_way || awaits_return(view, database, progress) {
+            return None;
+        }
+        return allocate().or_else(allocate_second);
+    };
+    let counts = value(replica).is_some();
+    let is_starting = |r: &ReplicaId| {
+        view.report(*r).is_some_and(|x| x.run == RunState::Starting) && is_coming(view, database, *r)
+    };
+    if counts && (is_under_way || voters.iter().any(is_starting)) {
+        return None;
+    }
+    if let Some(floor) = floor(replica) {
+        // Without a third replica, a new one is needed anyway, or spares the only other WAL.
+        let spared = (counts && others(database).count() == 1).then(allocate).flatten();
+        return spared.or_else(|| rewind::begin(view, database, progress, replica, floor));
+    }
+    if is_under_way {
+        return None;
+    }
+    // Its report may concern the history of an earlier candidate.
+    let is_confirmed = |r: ReplicaId| {
+        progress.divergent.contains(&r)
+            || end_of(view, progress, r).is_some_and(|end| relate(history.full, &end) == Relation::Divergent)
+    };
+    let in_place = || match voters.contains(&replica) {
+        _ if counts && !is_confirmed(replica) => None,
+        true if !is_supported => release(view, database, progress, replica),
+        _ => Some(drop_lost(replica)),
+    };
+    if counts && broken().count() == 1 {
+        return allocate().or_else(allocate_second).or_else(|| in_place().filter(|_| is_supported));
+    }
+    allocate().or_else(in_place).or_else(allocate_second)
+}
+
+/// Release 0.9 drops no voter, so an election first names another placeholder.
+fn release(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    voter: ReplicaId,
+) -> Option<Decision> {
     let members = database.members();
     // Without a better placeholder the election would give the same result, again and again.
     let is_better = |r: ReplicaId| {
         !view.is_failed_or_divergent(r) || (is_divergent(view, r) && has_position(progress, r))
     };
-    let helps =
-        voters.len() > 1 || database.copies().any(|r| r != *primary && members.contains(&r) && is_better(r));
-    let reason = format!("{failed} has failed, and its node is needed for a new replica");
-    helps.then(|| Decision::Elect(Trigger::new(reason, view.me, *primary)))
+    let helps = database.current.voters.len() > 1
+        || others(database).any(|r| r != voter && members.contains(&r) && is_better(r));
+    helps.then(|| {
+        elect(view, database, format!("{voter} cannot follow, and its node is needed for a new replica"))
+    })
+}
+
+/// Whether a base backup can still be spared, because no replica is missing and one may only be restarting.
+fn awaits_return(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    let waited = view.now_ms.saturating_sub(progress.entered_ms).min(view.since_progress(database.members()));
+    waited < patience(view)
+        && database.copies().count() >= database.copies as usize
+        && others(database).any(|r| !view.is_failed_or_divergent(r) && !is_abandoned(view, database, r))
+}
+
+/// How long commits wait for a replica that makes no progress.
+fn patience(view: &ClusterView<'_>) -> u64 {
+    view.timers.quorum_lost_after.min(view.timers.replace_after)
+}
+
+fn is_overdue(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let idle_for = view.unhealthy_for(database, replica).min(view.since_progress([replica]));
+    is_lost_for_good(view, database, replica) || lost(view, database, replica) && idle_for >= patience(view)
+}
+
+/// Whether a replica can be expected to follow without a further decision.
+fn is_coming(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let is_copying =
+        view.report(replica).is_some_and(|x| matches!(x.run, RunState::Building | RunState::Rewinding));
+    !is_away(view, database, replica) && (is_copying || !is_overdue(view, database, replica))
+}
+
+/// Whether a replica follows only after a rewind or a rebuild, and its node can do that.
+fn is_broken(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.is_failed_or_divergent(replica) && !is_away(view, database, replica)
+}
+
+/// Whether its node is down or faulty. One that has flapped works now, which must do while commits wait.
+fn is_away(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let fault = database.node_of(replica).and_then(|node| view.verdicts.fault(node));
+    is_down(view, database, replica) || fault.is_some_and(|fault| fault != NodeFault::Flapping)
+}
+
+fn is_healthy(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.instance_health(database, replica) == ReplicaHealth::Healthy && !is_away(view, database, replica)
+}
+
+fn others(database: &Database) -> impl Iterator<Item = ReplicaId> + '_ {
+    database.copies().filter(move |r| *r != database.current.primary)
+}
+
+fn end_of(view: &ClusterView<'_>, progress: &TermProgress, replica: ReplicaId) -> Option<Position> {
+    progress
+        .fences
+        .get(&replica)
+        .and_then(|fenced| fenced.position)
+        .or_else(|| view.report(replica)?.position)
+}
+
+fn elect(view: &ClusterView<'_>, database: &Database, reason: String) -> Decision {
+    Decision::Elect(Trigger::new(reason, view.me, database.current.primary))
 }
 
 /// Whether an election found only placeholders and an operator has ordered to go on without them.

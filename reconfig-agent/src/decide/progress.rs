@@ -188,6 +188,7 @@ impl TermProgress {
             (OrderKind::Promote, OrderReply::Promoted(promoted)) => self.promoted = Some(promoted),
             (OrderKind::Attach, _) => {
                 self.attached.insert(replica, now_ms);
+                self.divergent.remove(&replica);
             }
             (OrderKind::Barrier, OrderReply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
             (OrderKind::Open, _) => self.opened = true,

@@ -114,11 +114,12 @@ pub(super) fn recover(
     // Replicas ahead of the survivor are quarantined too, which preserves the data that is given up.
     let quarantined: BTreeSet<ReplicaId> =
         database.copies().filter(|r| answered.get(r).is_none_or(|p| p.rank() > position.rank())).collect();
+    let caveat = if database.is_barred(survivor) { ", which was incomplete," } else { "" };
     let names: Vec<String> = quarantined.iter().map(ReplicaId::to_string).collect();
     let note = EventDraft::Event {
         kind: EventKind::ForcedRecovery,
         reason: format!(
-            "by an operator's order: {survivor} goes on from {} of epoch {}; quarantined: {}",
+            "by an operator's order: {survivor}{caveat} goes on from {} of epoch {}; quarantined: {}",
             position.lsn,
             position.epoch,
             if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
@@ -132,8 +133,11 @@ pub(super) fn recover(
 
 /// Marks an incomplete survivor as complete, so that it can be a member; the operator's order covers what it
 /// may lack. This is a separate step. If the other replicas return before the next one, the survivor is still
-/// only a learner.
+/// only a learner. A member would count at once, so the map completes it together with the loss.
 fn mark_complete(database: &Database, operation: &Operation, survivor: ReplicaId) -> Option<Decision> {
+    if database.members().contains(&survivor) {
+        return None;
+    }
     let ReplicaState::Incomplete { floor } = database.replicas.get(&survivor)?.state else { return None };
     let note = EventDraft::Event {
         kind: EventKind::ForcedRecovery,

@@ -14,7 +14,7 @@ use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{Database, DatabaseChange, EventKind, ReplicaId};
 use std::collections::BTreeSet;
 
-/// The repairs that follow those of a replica's own node, for every phase that has a primary.
+/// The repairs that follow those of a replica's own node. Before a barrier, [`super::placeholders`] takes the same steps.
 pub(super) fn restore_replica(
     view: &ClusterView<'_>,
     database: &Database,

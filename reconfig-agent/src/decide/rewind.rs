@@ -6,7 +6,7 @@
 //! 1. The primary is prepared as the source ([`OrderAction::PrepareSource`]).
 //! 2. The replica is marked `Incomplete { floor }`. Its node now rewinds it, and its fence replies do not
 //!    count (safety:rewound-past-floor).
-//! 3. Once past its floor, it is marked `Up` and is an ordinary learner.
+//! 3. Once past its floor, it is marked `Up` and counts as before.
 //!
 //! After step 2 the node reports any error, including an interrupted rewind, as `Failed`.
 //!
@@ -18,7 +18,8 @@ use super::order::OrderAction;
 use super::progress::TermProgress;
 use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
-    Database, DatabaseChange, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
+    Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, Position, ReplicaId, ReplicaState,
+    RunState, position,
 };
 
 /// Whether a divergent replica is in no configuration and has a known fork point.
@@ -27,20 +28,39 @@ pub fn can_be_rewound(view: &ClusterView<'_>, database: &Database, replica: Repl
 }
 
 fn floor(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
+    floor_in(view, &database.lineage, replica).filter(|_| !database.members().contains(&replica))
+}
+
+/// The end of a divergent replica's WAL, if `history` shows where it has forked.
+pub(super) fn floor_in(
+    view: &ClusterView<'_>,
+    history: &[HistoryEntry],
+    replica: ReplicaId,
+) -> Option<Position> {
     let report = view.report(replica).filter(|r| r.run == RunState::Divergent)?;
-    let end = report.position?;
-    position::fork(&database.lineage, &end)?;
-    (!database.members().contains(&replica)).then_some(end)
+    report.position.filter(|end| position::fork(history, end).is_some())
 }
 
 /// The next step towards rewinding a divergent replica.
 pub fn rewind(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<Decision> {
-    let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?))).peekable();
-    divergent.peek()?;
+    let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?)));
+    divergent.find_map(|(replica, floor)| begin(view, database, progress, replica, floor))
+}
+
+/// Steps 1 and 2, or `None` if the replica's node has all that it needs.
+pub(super) fn begin(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    replica: ReplicaId,
+    floor: Position,
+) -> Option<Decision> {
     if !progress.source_ready {
         return order(view, database, progress, database.current.primary, OrderAction::PrepareSource);
     }
-    let (replica, floor) = divergent.find(|(r, _)| !database.is_barred(*r))?;
+    if database.is_barred(replica) {
+        return None;
+    }
     let reason = match view.health(database, replica) {
         ReplicaHealth::Unhealthy { reason, .. } => format!("{reason}; it is rewound from {}", floor.lsn),
         _ => format!("{replica} is rewound from {}", floor.lsn),
@@ -58,14 +78,41 @@ pub fn is_past_floor(
     replica: ReplicaId,
     floor: Position,
 ) -> bool {
-    view.health(database, replica) == ReplicaHealth::Healthy
+    is_past_floor_in(view, database, &database.lineage, replica, floor)
+}
+
+/// Step 3 under a primary whose `history` is not recorded yet.
+pub(super) fn finish(
+    view: &ClusterView<'_>,
+    database: &Database,
+    history: &[HistoryEntry],
+) -> Option<Decision> {
+    let (&replica, _) = database.replicas.iter().find(|(id, replica)| match replica.state {
+        ReplicaState::Incomplete { floor } => is_past_floor_in(view, database, history, **id, floor),
+        _ => false,
+    })?;
+    let reason = format!("{replica} was rewound and is past its floor");
+    Some(Decision::Propose {
+        change: DatabaseChange::MarkReplica { replica, state: ReplicaState::Up },
+        note: EventDraft::Event { kind: EventKind::ReplicaBuilt, reason, from: None, to: Some(replica) },
+    })
+}
+
+fn is_past_floor_in(
+    view: &ClusterView<'_>,
+    database: &Database,
+    history: &[HistoryEntry],
+    replica: ReplicaId,
+    floor: Position,
+) -> bool {
+    view.instance_health(database, replica) == ReplicaHealth::Healthy
         && view.report(replica).is_some_and(|r| {
             r.role == InstanceRole::Standby
                 && r.streaming.is_some_and(|term| term.same_term(database.epoch))
                 && r.position.is_some_and(|p| {
                     p.epoch.same_term(database.epoch)
                         && p.rank() >= floor.rank()
-                        && position::relate(&database.lineage, &p) == position::Relation::Prefix
+                        && position::relate(history, &p) == position::Relation::Prefix
                 })
         })
 }

@@ -16,6 +16,7 @@ mod promotions;
 mod queueing;
 mod recovery;
 mod repairs;
+mod rewinds;
 mod rollouts;
 mod sleep;
 mod survivor;

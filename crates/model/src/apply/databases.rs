@@ -3,6 +3,7 @@
 use super::names::check_name;
 use super::transition::wrong_phase;
 use crate::map::{MAX_REPLICAS, RESERVED_DATABASES};
+use crate::release::ReplayedFeature;
 use crate::{
     CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, DatabaseOption,
     DatabaseOptions, Epoch, NodeId, OperationKind, PartitionMap, Phase, Replica, ReplicaId, ReplicaState,
@@ -140,6 +141,11 @@ impl PartitionMap {
         }
         next.version = version + 1;
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
+        let begins_repair = next.has_member_under_repair() && !self.database(id)?.has_member_under_repair();
+        if begins_repair && !self.supports_replayed(ReplayedFeature::Verdicts) {
+            let reason = "a member is rewound or dropped only once every node runs release 0.10";
+            return Err(CommandError::Unsafe(reason.to_owned()));
+        }
         if !sleep_facts.is_empty() {
             self.set_database_facts(id, sleep_facts)?;
         }

@@ -2,13 +2,20 @@
 
 use crate::command::{CommandError, DatabaseChange};
 use crate::map::MAX_PREVIOUS;
-use crate::{Configuration, Database, Phase, ReplicaState};
+use crate::{Configuration, Database, Phase, ReplicaId, ReplicaState};
 
 pub(super) fn wrong_phase(database: &Database, what: &str) -> CommandError {
     CommandError::WrongPhase(format!("a database that is {} cannot {what}", database.phase.name()))
 }
 
 impl Database {
+    /// A member's WAL may go only once a cover has elected another replica, which then holds every acknowledged commit.
+    /// The member stays in its configurations, and later elections must cover without it (safety:repair-before-open).
+    fn may_discard_wal_of(&self, replica: ReplicaId) -> bool {
+        !self.members().contains(&replica)
+            || matches!(self.phase, Phase::Promoting { .. }) && replica != self.current.primary
+    }
+
     /// Applies one change. After an error the record may be partly changed, and the caller discards it.
     pub(super) fn change(&mut self, change: DatabaseChange) -> Result<(), CommandError> {
         match change {
@@ -19,12 +26,7 @@ impl Database {
                 return Err(wrong_phase(self, "be changed in this way"));
             }
             DatabaseChange::DropReplica { replica } => {
-                // A candidate may need the node of a replica that cannot follow it (`decide::placeholders`).
-                // This is safe: a dropped replica answers no fence, so dropping it never completes a cover
-                // (safety:quorum-intersection).
-                let makes_room =
-                    matches!(self.phase, Phase::Promoting { .. }) && !self.current.contains(replica);
-                if self.members().contains(&replica) && !makes_room {
+                if !self.may_discard_wal_of(replica) {
                     return Err(CommandError::Unsafe(format!(
                         "{replica} counts in a configuration in force; take it out first"
                     )));
@@ -32,6 +34,10 @@ impl Database {
                 self.replicas.remove(&replica).ok_or(CommandError::NoSuchReplica(replica))?;
             }
             DatabaseChange::MarkReplica { replica, state } => {
+                let is_rewind = matches!(state, ReplicaState::Incomplete { .. });
+                if is_rewind && !self.is_following() && !self.may_discard_wal_of(replica) {
+                    return Err(CommandError::Unsafe(format!("{replica} counts, and cannot be rewound now")));
+                }
                 let marked = self.replicas.get_mut(&replica).ok_or(CommandError::NoSuchReplica(replica))?;
                 // Only a forced recovery quarantines a replica, and that is final (safety:loss-by-order-only,
                 // safety:only-voters-count).
@@ -119,6 +125,14 @@ impl Database {
                 if found != coordinator || !self.replicas.contains_key(&survivor) {
                     return Err(wrong_phase(self, "be recovered by this coordinator or from this replica"));
                 }
+                // An incomplete member must not count before the loss is recorded, or it could complete a cover
+                // (safety:rewound-past-floor).
+                if self.members().contains(&survivor)
+                    && let Some(member) = self.replicas.get_mut(&survivor)
+                    && matches!(member.state, ReplicaState::Incomplete { .. })
+                {
+                    member.state = ReplicaState::Up;
+                }
                 for replica in quarantined {
                     self.replicas.get_mut(&replica).ok_or(CommandError::NoSuchReplica(replica))?.state =
                         ReplicaState::Quarantined;
@@ -161,7 +175,7 @@ impl Database {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{DatabaseId, Epoch, NodeId, Replica, ReplicaId, ServerId};
+    use crate::{DatabaseId, Epoch, NodeId, Replica, ServerId};
     use std::collections::{BTreeMap, BTreeSet, HashSet};
 
     const COORDINATOR: NodeId = NodeId(1);

@@ -169,7 +169,7 @@ pub enum ReplicaState {
 }
 
 impl ReplicaState {
-    /// Whether a replica in this state may be a member of a configuration or of a fence set
+    /// Whether a replica in this state may count in a write quorum or in a fence set
     /// (safety:only-voters-count, safety:rewound-past-floor).
     pub fn may_count(self) -> bool {
         !matches!(self, ReplicaState::Incomplete { .. } | ReplicaState::Quarantined)
@@ -288,6 +288,18 @@ impl Database {
         self.replicas.get(&replica).is_some_and(|r| !r.state.may_count())
     }
 
+    /// Whether a voter of the current configuration is incomplete or dropped. No gate is opened until it is complete
+    /// or replaced (safety:repair-before-open).
+    pub fn has_voter_under_repair(&self) -> bool {
+        self.current.voters.iter().any(|r| self.is_barred(*r) || !self.replicas.contains_key(r))
+    }
+
+    /// Whether a voter is under repair, or any member is incomplete. Release 0.9 accepts neither.
+    pub(crate) fn has_member_under_repair(&self) -> bool {
+        !self.is_following()
+            && (self.has_voter_under_repair() || self.members().into_iter().any(|r| self.is_barred(r)))
+    }
+
     /// Replicas that may become voters.
     pub fn learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let members = self.members();
@@ -335,8 +347,8 @@ impl Database {
                 return Err("a configuration must have k >= 1 voters besides its primary");
             }
         }
-        if !self.current.members().all(|r| self.replicas.contains_key(&r)) {
-            return Err("a member of the current configuration is not among the replicas");
+        if !self.replicas.get(&self.current.primary).is_some_and(|primary| primary.state.may_count()) {
+            return Err("the primary must be a complete replica");
         }
         if self.members().iter().any(|r| self.is_quarantined(*r)) {
             return Err("a quarantined replica never counts");
@@ -344,8 +356,12 @@ impl Database {
         if self.epoch.data_loss == 0 && self.configurations().any(Configuration::is_lone) {
             return Err("only a forced recovery leaves a primary without voters");
         }
-        if self.members().into_iter().any(|r| self.is_barred(r)) {
-            return Err("a replica that is incomplete cannot be a member of a configuration");
+        let is_closed = matches!(
+            self.phase,
+            Phase::Electing { .. } | Phase::Promoting { .. } | Phase::QuorumLost { .. } | Phase::Dropping
+        );
+        if !is_closed && self.has_member_under_repair() {
+            return Err("a replica that is incomplete or dropped cannot be a member of an open database");
         }
         if matches!(self.phase, Phase::Stable | Phase::Creating | Phase::Switching { .. } | Phase::Asleep)
             && !self.previous.is_empty()

@@ -1,12 +1,12 @@
 //! The limits that keep the state space finite.
 
-use quorate_model::ReplicaId;
+use quorate_model::{NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
 /// The kinds of fault. Each occurrence counts against [`WriteBounds::faults`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelFault {
-    /// A postmaster exits.
+    /// A postmaster exits, or its agent restarts it as a repair.
     Crash,
     /// A primary's daemon stops gracefully and restarts.
     GracefulStop,
@@ -72,6 +72,12 @@ pub struct WriteBounds {
     /// Whether results need a lease, and safety:fresh-reads is checked. Otherwise an open gate releases all
     /// results, which saves states: the invariants of writes do not depend on leases.
     pub leases: bool,
+    /// Whether there is no spare node, and all run the current release, so that members are repaired in place.
+    pub in_place: bool,
+    /// A node that never gets its power back, even while recovery is checked.
+    pub gone: Option<NodeId>,
+    /// Whether the first primary reports a stall throughout its first term. Its WAL may flow all the same.
+    pub stalls: bool,
 }
 
 impl WriteBounds {

@@ -206,6 +206,7 @@ fn report(
     report.timeline = replica.instance.timeline();
     report.gate = replica.gate;
     report.details.sleep_offer = replica.offers_sleep.then(Default::default);
+    report.details.is_stalled = bounds.stalls && replica.fencing.leading == Some(Epoch::new(0, 1, 0));
     // Only rewinds need the position.
     report.position = bounds.rewinds.then(|| replica.instance.position());
     report.streaming = replica

@@ -1,7 +1,8 @@
 //! Liveness: without further faults, the database recovers (safety:eventual-recovery).
 //!
-//! The check ends all faults and always takes the first enabled action, until the database is stable and
-//! open. It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
+//! The check ends all faults, except that a node may be gone for good, and always takes the first enabled action,
+//! until the database is stable and open.
+//! It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
 
 use super::state::WritesState;
 use super::{WriteAction, WriteBounds, WritesModel};

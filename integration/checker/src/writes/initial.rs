@@ -6,7 +6,7 @@ use super::{FIRST, WritesModel, agent, coordinator};
 use crate::decisions::Mutation;
 use quorate_model::{
     AllowList, ClientAuth, Configuration, Database, DatabaseId, Epoch, GateReport, HistoryEntry, Lsn, NodeId,
-    NodeRecord, PartitionMap, Phase, ReplicaId, ReplicaState, Server, ServerId, Timeline,
+    NodeRecord, PartitionMap, Phase, Release, ReplicaId, ReplicaState, Server, ServerId, Timeline,
 };
 use quorate_reconfig_agent::decide::TermProgress;
 use quorate_reconfig_agent::tunnel::Route;
@@ -43,10 +43,13 @@ impl WritesModel {
 
     fn map(&self) -> ModelMap {
         let text = |id: u64| format!("n{id}");
+        let last_node = if self.bounds.in_place { 3 } else { 4 };
+        let version = if self.bounds.in_place { Release::CURRENT.to_string() } else { String::new() };
         let node = |id: u64| NodeRecord {
             id: NodeId(id),
             name: text(id),
             fault_domain: text(id),
+            version: version.clone(),
             ..NodeRecord::default()
         };
         let server = Server {
@@ -59,7 +62,7 @@ impl WritesModel {
             client_ca: String::new(),
         };
         ModelMap(Arc::new(PartitionMap {
-            nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
+            nodes: (1..=last_node).map(|id| (NodeId(id), node(id))).collect(),
             servers: [(server.id, server)].into_iter().collect(),
             databases: [(DatabaseId(1), self.record())].into(),
             last_id: self.bounds.replicas(),

@@ -104,7 +104,8 @@ impl WritesModel {
 
     /// Adds the actions that need no fault, new write or operator.
     fn progress(&self, state: &WritesState, actions: &mut Vec<WriteAction>) {
-        actions.extend(state.off.iter().map(|node| WriteAction::PowerOn(*node)));
+        let returning = state.off.iter().filter(|node| Some(**node) != self.bounds.gone);
+        actions.extend(returning.map(|node| WriteAction::PowerOn(*node)));
         actions.extend(state.suspected.difference(&state.off).map(|node| WriteAction::Trust(*node)));
         if state.frozen.is_some() {
             actions.push(WriteAction::Thaw);
@@ -287,6 +288,9 @@ impl WritesModel {
     fn fault(&self, state: &mut WritesState, action: &WriteAction) {
         match *action {
             WriteAction::Crash(id) => {
+                if self.decisions.mutation == Mutation::RestartsWithOpenGate {
+                    show_unacknowledged(state, id);
+                }
                 if let Some(replica) = state.replica(id) {
                     agent::crash(replica);
                 }

@@ -234,7 +234,7 @@ fn where_every_copy_counts_and_none_can_follow_the_lesser_makes_room() {
     assert!(world.refused.is_empty(), "{:?}", world.refused);
 }
 
-/// The only other WAL that may hold acknowledged commits is kept.
+/// Beside nodes of an older release, the only other WAL that may hold acknowledged commits is kept.
 #[test]
 fn the_last_copy_that_counts_makes_no_room() {
     let mut world = World::new(3);

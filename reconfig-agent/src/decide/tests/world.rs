@@ -181,6 +181,19 @@ impl World {
                 fake.run = RunState::Running;
                 fake.follows = Some(d.epoch.term());
             }
+            if matches!(d.phase, Phase::Promoting { .. })
+                && fake.run == RunState::Divergent
+                && d.is_barred(*id)
+            {
+                let fork = primary.left.iter().find(|(timeline, _)| *timeline == fake.position.timeline);
+                match fork {
+                    Some((_, lsn)) if self.rewinds => {
+                        fake.position.lsn = *lsn;
+                        fake.run = RunState::Running;
+                    }
+                    _ => fake.run = RunState::Failed("the rewind failed".into()),
+                }
+            }
             if settled && fake.promise <= d.epoch.term() {
                 fake.role = InstanceRole::Standby;
                 if fake.run == RunState::Divergent && d.is_barred(*id) {
