@@ -15,7 +15,7 @@ use crate::session::remote::GateServer;
 use crate::traffic::TRAFFIC_PERIOD_S;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::{DatabaseId, NodeId, PartitionMap};
+use quorate_model::{DatabaseId, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::{NextRun, Task, TaskError, begin_run, once};
 use quorate_throttle::SessionLimiter;
 use quorate_transport::{Peers, StreamKind, TypedCalls};
@@ -131,6 +131,11 @@ impl Proxy {
     pub fn accept_cron_jobs(&self, run_dir: &std::path::Path) {
         let directory = run_dir.join(quorate_model::tenants::extensions::CRON_SOCKETS);
         self.shared.cron_directory.send_replace(Some(directory));
+    }
+
+    /// From now on, this node does not hold new clients while it fails its verdict.
+    pub fn read_verdicts(&self, verdicts: impl Fn() -> Arc<NodeVerdicts> + Send + Sync + 'static) {
+        let _ = self.shared.verdicts.set(Box::new(verdicts));
     }
 
     pub fn session_control(&self) -> SessionControl {

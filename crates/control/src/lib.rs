@@ -5,6 +5,7 @@
 //! (safety:closed-after-start).
 
 pub mod bridges;
+mod verdicts;
 
 use bridges::{EvidenceBridge, GateBridge, LeaseBridge, MapBridge};
 use quorate_model::sleep::WakeCause;
@@ -22,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
+use verdicts::VerdictParts;
 
 /// Pause between attempts to reach the map at the start.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
@@ -44,6 +46,7 @@ pub struct Platform {
 pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
     let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = platform;
     let node = record.id;
+    let patience_ms = timers.patience();
     // State from before the restart is not trusted until the map is current (safety:closed-after-start).
     wait_for_map(&map, &stop).await?;
     tracing::info!(%node, "the partition map is current");
@@ -51,7 +54,7 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
 
     let bridge = Arc::new(GateBridge { gates: gates.clone(), ring: OnceLock::from(ring.clone()) });
     let leader = bridges::leader(&map);
-    let shared_map: Arc<dyn MapAccess> = Arc::new(MapBridge(map));
+    let shared_map: Arc<dyn MapAccess> = Arc::new(MapBridge(map.clone()));
     let coordinator =
         Coordinator::start(node, timers, shared_map.clone(), leader.clone(), peers.clone(), stop.clone());
     Task::new("control.relay_suspicions")
@@ -62,14 +65,15 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
     Task::new("control.probe_lost_peers")
         .woken_by("lost connection")
         .until(&stop)
-        .critical_until_done(probe_lost_peers(peers.clone(), ring))
+        .critical_until_done(probe_lost_peers(peers.clone(), ring.clone()))
         .spawn();
 
-    let agent = Agent::start(node, host, shared_map, leader, peers, bridge, stop);
+    let agent = Agent::start(node, host, shared_map, leader, peers.clone(), bridge, stop.clone());
     gates.set_evidence(Arc::new(EvidenceBridge(agent.clone())));
     let waker = agent.clone();
     gates.set_waker(Box::new(move |database| waker.request_wake(database, WakeCause::Use)));
-    agent.serve(coordinator);
+    agent.serve(coordinator.clone());
+    VerdictParts { map, peers, ring, agent: agent.clone(), coordinator, patience_ms }.start(&stop);
     // The ring grants and asks for leases from here on.
     let _ = leases.0.set(agent.clone());
     Ok(agent)

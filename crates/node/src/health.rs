@@ -4,15 +4,18 @@
 //! covers a map that is unavailable everywhere: failovers stop, but primaries still work, so the balancer
 //! must not drop every node.
 //!
+//! A node is not ready while it fails its verdict, or is cut from a primary that others reach.
+//!
 //! A full or failing disk is only a warning: its replicas are replaced elsewhere or wait for space.
 
 use crate::admin::AdminContext;
 use crate::reachability::Reachability;
 use quorate_admin::disk_problem;
 use quorate_admin::problems::{Problem, ProblemSubject};
-use quorate_model::DiskReport;
+use quorate_model::{DiskReport, NodeFault, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::{NextRun, Task, TaskFuture};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -28,6 +31,8 @@ const MAP_LEADER: &str = "quorate_map_leader";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one confirmation may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the verdicts are read during a confirmation.
+const VERDICT_INTERVAL: Duration = Duration::from_millis(250);
 /// Must exceed the time that the map needs to elect a leader.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
@@ -45,6 +50,8 @@ pub enum Readiness {
     Drained,
     /// It hands its primaries over, or stops its instances.
     Stopping,
+    /// The verdicts say that other nodes serve clients better.
+    Faulty(String),
 }
 
 impl Readiness {
@@ -61,7 +68,7 @@ impl Readiness {
                 "cut off: {}; hint: start the missing nodes; if they run, look at SHOW RING here and on another node",
                 shortfall.as_deref().unwrap_or("the majority of nodes does not confirm the partition map")
             )),
-            Readiness::MapLost(reason) => Some(reason.clone()),
+            Readiness::MapLost(reason) | Readiness::Faulty(reason) => Some(reason.clone()),
             Readiness::Drained => Some(
                 "drained: it serves, but new clients should go elsewhere until it is undrained".to_owned(),
             ),
@@ -93,6 +100,22 @@ fn decide_readiness(unconfirmed: Duration, reachability: &Reachability) -> Readi
         return Readiness::CutOff(reachability.shortfall());
     }
     Readiness::Serving
+}
+
+fn readiness_by_verdicts(node: NodeId, verdicts: &NodeVerdicts, map: &PartitionMap) -> Option<Readiness> {
+    let cut = || verdicts.unreachable_primary(node, map).map(|peer| NodeFault::Cut { peer });
+    let reason = match verdicts.fault(node).or_else(cut)? {
+        NodeFault::Inbound(_) => "cut off: the other nodes' calls to it fail or are slow".to_owned(),
+        NodeFault::Outbound(_) => "cut off: its calls to the other nodes fail or are slow".to_owned(),
+        NodeFault::Cut { peer } => {
+            let name = map.nodes.get(&peer).map_or_else(|| peer.to_string(), |record| record.name.clone());
+            format!("cut off: its link with {name} is broken")
+        }
+        NodeFault::Disk => "faulty: its disk is far slower than those of the other nodes".to_owned(),
+        NodeFault::StaleMap => "faulty: its copy of the partition map does not advance".to_owned(),
+        NodeFault::Flapping => "faulty: it has failed repeatedly, and stays out for a while".to_owned(),
+    };
+    Some(Readiness::Faulty(format!("{reason}; hint: run quorate status on another node")))
 }
 
 /// Tells what a starting node waits for.
@@ -154,6 +177,28 @@ async fn check(
     readiness: &watch::Sender<Readiness>,
     confirmed: &mut Instant,
 ) -> Duration {
+    let began = Instant::now();
+    let by_verdicts = || readiness_by_verdicts(context.node(), &context.verdicts(), &context.map());
+    let mut confirming = pin!(confirm_map(context, confirmed));
+    // On a faulty node the confirmation takes seconds, and a verdict must not wait for it.
+    let by_map = loop {
+        if let Ok(by_map) = timeout(VERDICT_INTERVAL, &mut confirming).await {
+            break by_map;
+        }
+        let is_serving = *readiness.borrow() == Readiness::Serving;
+        if is_serving && let Some(faulty) = by_verdicts() {
+            publish(readiness, faulty);
+        }
+    };
+    let now = match by_map {
+        Readiness::Serving | Readiness::Drained => by_verdicts().unwrap_or(by_map),
+        _ => by_map,
+    };
+    publish(readiness, now);
+    CHECK_INTERVAL.saturating_sub(began.elapsed())
+}
+
+async fn confirm_map(context: &dyn AdminContext, confirmed: &mut Instant) -> Readiness {
     let asked = Instant::now();
     if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
         *confirmed = asked;
@@ -164,12 +209,10 @@ async fn check(
     metrics::gauge!(MAP_LEADER).set(u32::from(leads));
     let reachability =
         if unconfirmed < CUT_OFF_AFTER { Reachability::default() } else { context.reachability().await };
-    let now = match decide_readiness(unconfirmed, &reachability) {
+    match decide_readiness(unconfirmed, &reachability) {
         Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
         now => now,
-    };
-    publish(readiness, now);
-    CHECK_INTERVAL.saturating_sub(asked.elapsed())
+    }
 }
 
 /// Logs each change.
@@ -187,7 +230,7 @@ fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_model::{DiskContent, DiskState, NodeId};
+    use quorate_model::{DiskContent, DiskState, LinkFault};
 
     fn of(unconfirmed: u64, answering: u64) -> Readiness {
         let nodes = (1..=4).map(NodeId).map(|node| (node, node.to_string())).collect();
@@ -217,6 +260,18 @@ mod tests {
         let reported = warnings(&[disk(DiskState::Healthy)], Some("no space left"));
         assert!(reported.len() == 1 && reported[0].contains("no space left"), "{reported:?}");
         assert!(Readiness::Starting(None).reason(Some("no space left")).unwrap().contains("no space left"));
+    }
+
+    #[test]
+    fn only_the_node_that_fails_its_verdict_is_unready() {
+        let map = PartitionMap::default();
+        for fault in
+            [NodeFault::Inbound(LinkFault::NoAnswer), NodeFault::Cut { peer: NodeId(1) }, NodeFault::Disk]
+        {
+            let verdicts = NodeVerdicts { faults: [(NodeId(2), fault)].into(), ..NodeVerdicts::new() };
+            assert_eq!(readiness_by_verdicts(NodeId(1), &verdicts, &map), None);
+            assert!(readiness_by_verdicts(NodeId(2), &verdicts, &map).unwrap().reason(None).is_some());
+        }
     }
 
     #[test]

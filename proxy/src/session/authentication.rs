@@ -17,7 +17,7 @@ use crate::scram::ScramVerifier;
 use crate::session_facts::SessionGrant;
 use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
-use quorate_model::{DatabaseId, Feature, NodeId, PartitionMap, Release, ServerId, SqlError};
+use quorate_model::{DatabaseId, Feature, NodeFault, NodeId, PartitionMap, Release, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Weak};
@@ -31,6 +31,9 @@ const NEW_DATABASE_WAIT: Duration = Duration::from_secs(5);
 
 /// The other region answers sooner if it can be reached. Otherwise the client should try its next host.
 const CLOSED_WAIT: Duration = Duration::from_secs(3);
+
+/// A node that fails its verdict holds a new client for this long.
+const FAULTY_WAIT: Duration = Duration::from_secs(1);
 
 /// After a slower password exchange the role is read again, so that a client cannot keep a revoked password valid.
 const RECORD_LIFE: Duration = Duration::from_secs(1);
@@ -416,6 +419,22 @@ async fn role(shared: &ProxyContext, target: &Target, may_wake: bool) -> Result<
         biased;
         () = shared.until_asleep(target.database, true), if !may_wake => Ok(RoleLookup::Asleep),
         found = role_at_primary(shared, target, may_wake) => found,
+        refusal = refusal_by_verdict(shared) => Err(refusal),
+    }
+}
+
+/// Returns when a waiting client should try its next host.
+async fn refusal_by_verdict(shared: &ProxyContext) -> SqlError {
+    let Some(verdicts) = shared.verdicts.get() else { return std::future::pending().await };
+    loop {
+        tokio::time::sleep(FAULTY_WAIT).await;
+        // A node that flaps works now, so the client would wait just as long elsewhere.
+        if verdicts().fault(shared.config.node).is_some_and(|fault| fault != NodeFault::Flapping) {
+            let error = SqlError::unavailable("this node cannot reach the database's primary").fatal();
+            return error.hint(
+                "Connect to another node. SHOW STATUS on its admin port names the faulty link or disk.",
+            );
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::session_handle::SessionHandle;
 use crate::traffic::TrafficBook;
 use parking_lot::Mutex;
 use quorate_audit::AuditTrail;
-use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
+use quorate_model::{DatabaseId, NodeId, NodeVerdicts, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, SessionLimiter};
 use quorate_transport::places::{Party, Place, Places};
 use quorate_transport::{Protocol, Request, TypedCalls};
@@ -27,6 +27,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
+
+type VerdictSource = Box<dyn Fn() -> Arc<NodeVerdicts> + Send + Sync>;
 
 pub struct ProxyContext {
     pub config: ProxyConfig,
@@ -47,6 +49,7 @@ pub struct ProxyContext {
     /// Without one, statements about the logical server go to PostgreSQL as they are.
     pub server_agent: OnceLock<Arc<dyn ServerAgent>>,
     pub audit_trail: OnceLock<AuditTrail>,
+    pub(crate) verdicts: OnceLock<VerdictSource>,
     /// Where the socket for the jobs of pg_cron belongs, once the node has said so.
     pub(crate) cron_directory: watch::Sender<Option<PathBuf>>,
     /// The databases whose clients get no server at this node. `None` stands for all.
@@ -136,6 +139,7 @@ impl ProxyContext {
             server_agent: OnceLock::new(),
             cron_directory: watch::Sender::new(None),
             audit_trail: OnceLock::new(),
+            verdicts: OnceLock::new(),
             paused: Mutex::default(),
             lookups: Mutex::default(),
             config,

@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &str)] = &[
         "geo",
         "tasks clock model fleet transport partition-map reconfig-agent archive backup proxy config pg-files recorded",
     ),
-    ("control", "tasks model transport partition-map ring reconfig-agent proxy"),
+    ("control", "clock tasks model transport partition-map ring reconfig-agent proxy recorded"),
     (
         "governor",
         "tasks clock model transport partition-map throttle fleet reconfig-agent proxy config recorded",

@@ -14,6 +14,7 @@ pub mod parameters;
 pub mod postgres;
 mod progress;
 pub mod promises;
+mod readiness;
 pub mod setting_values;
 pub mod sleep;
 pub mod slots;

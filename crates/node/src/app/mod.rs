@@ -339,6 +339,8 @@ impl App {
             admission,
             stop.clone(),
         )?;
+        let judging = agent.clone();
+        proxy.read_verdicts(move || judging.verdicts());
         proxy.accept_cron_jobs(&self.operator.config.run_dir);
         proxy.session_control().set_audit_trail(self.operator.audit_trail.clone());
         for (name, runtime) in proxy.runtimes() {

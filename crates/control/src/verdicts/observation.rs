@@ -1,0 +1,55 @@
+//! What a node tells the others in each probe and each answer.
+
+use quorate_model::{LinkFault, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// How one node's probes of another end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LinkState {
+    Works,
+    /// The link answers, but it has just failed, or some probes were slow.
+    Unsteady,
+    Slow,
+    Failing {
+        fault: LinkFault,
+        for_ms: u64,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Observation {
+    pub node: NodeId,
+    /// Each start of a daemon has another.
+    pub incarnation: u64,
+    /// It orders the observations of one incarnation.
+    pub sequence: u64,
+    pub age_ms: u64,
+    /// Nodes that are absent, starting or stopping are left out.
+    pub links: BTreeMap<NodeId, LinkState>,
+    /// The daemon has recently waited this long for a processor.
+    pub peak_delay_ms: u64,
+    pub peak_flush_ms: u64,
+    /// Its flushes have been slow for this long.
+    pub slow_disk_ms: u64,
+    /// It is `None` while the map's store has failed, because the node then asks the others.
+    pub map_index: Option<u64>,
+    /// Its map has stood still behind another node's for this long.
+    pub stale_map_ms: u64,
+}
+
+impl Observation {
+    pub fn faulty_links(&self) -> impl Iterator<Item = NodeId> {
+        let faulty = self
+            .links
+            .iter()
+            .filter(|(_, state)| matches!(state, LinkState::Slow | LinkState::Failing { .. }));
+        faulty.map(|(peer, _)| *peer)
+    }
+
+    /// Whether it could lead to a verdict.
+    pub fn shows_trouble(&self) -> bool {
+        const USUAL_MAP_LAG_MS: u64 = 1_000;
+        self.faulty_links().next().is_some() || self.slow_disk_ms > 0 || self.stale_map_ms > USUAL_MAP_LAG_MS
+    }
+}

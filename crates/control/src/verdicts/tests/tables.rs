@@ -1,0 +1,202 @@
+//! Verdicts on given observations.
+
+use crate::verdicts::flapping::FlapHistory;
+use crate::verdicts::judge::{VerdictInput, judge};
+use crate::verdicts::link::{LinkHistory, ProbeOutcome};
+use crate::verdicts::monitor::{OwnSample, TICK_MS, VerdictMonitor};
+use crate::verdicts::observation::{LinkState, Observation};
+use quorate_model::{LinkFault, NodeFault, NodeId, NodeVerdicts};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+const BROKEN: LinkState = LinkState::Failing { fault: LinkFault::NoAnswer, for_ms: 6_000 };
+
+fn observations(size: u64, link: impl Fn(u64, u64) -> LinkState) -> Vec<Observation> {
+    let observe = |from: u64| Observation {
+        node: NodeId(from),
+        links: (1..=size).filter(|to| *to != from).map(|to| (NodeId(to), link(from, to))).collect(),
+        ..Observation::default()
+    };
+    (1..=size).map(observe).collect()
+}
+
+fn verdicts(size: u64, all: &[Observation]) -> NodeVerdicts {
+    judge(&VerdictInput {
+        me: NodeId(1),
+        cluster_size: size as usize,
+        group_size: size as usize,
+        patience_ms: 0,
+        observations: all.iter().map(|seen| (seen.node, seen)).collect(),
+    })
+}
+
+fn roll(seed: impl Hash, sides: u64) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    seed.hash(&mut hasher);
+    hasher.finish() % sides
+}
+
+fn any_state(seed: (u64, u64, u64)) -> LinkState {
+    match roll(seed, 6) {
+        0 | 1 => LinkState::Works,
+        2 => LinkState::Unsteady,
+        3 => LinkState::Slow,
+        _ => LinkState::Failing { fault: LinkFault::NoAnswer, for_ms: roll((seed, "time"), 10_000) },
+    }
+}
+
+#[test]
+fn broken_links_name_their_node() {
+    let cut = |peer| NodeFault::Cut { peer: NodeId(peer) };
+    for (size, broken, expected) in [
+        (1, vec![], None),
+        (2, vec![(1, 2), (2, 1)], None),
+        (3, vec![(1, 2), (3, 2)], Some((2, NodeFault::Inbound(LinkFault::NoAnswer)))),
+        (3, vec![(2, 1), (2, 3)], Some((2, NodeFault::Outbound(LinkFault::NoAnswer)))),
+        (3, vec![(1, 2)], Some((2, cut(1)))),
+        (3, vec![(1, 2), (2, 3), (3, 1)], None),
+        (5, vec![(1, 2), (1, 3)], Some((1, cut(2)))),
+    ] {
+        let all = observations(
+            size,
+            |from, to| if broken.contains(&(from, to)) { BROKEN } else { LinkState::Works },
+        );
+        let found = verdicts(size, &all);
+        let expected = BTreeMap::from_iter(expected.map(|(node, fault)| (NodeId(node), fault)));
+        assert_eq!(found.faults, expected, "{broken:?}");
+        assert_eq!(found.broken_links.len(), broken.len());
+    }
+}
+
+#[test]
+fn slowness_is_a_fault_only_beside_fast_nodes() {
+    let mut all = observations(3, |_, _| LinkState::Works);
+    all[0].peak_flush_ms = 2_200;
+    all[0].slow_disk_ms = 5_000;
+    assert_eq!(verdicts(3, &all).fault(NodeId(1)), Some(NodeFault::Disk));
+    all[1].peak_flush_ms = 800;
+    let overloaded = NodeVerdicts { is_overloaded: true, ..NodeVerdicts::new() };
+    assert_eq!(verdicts(3, &all), overloaded);
+
+    let mut all = observations(3, |_, to| if to == 1 { BROKEN } else { LinkState::Works });
+    for seen in &mut all {
+        seen.peak_delay_ms = 400;
+    }
+    assert_eq!(verdicts(3, &all), overloaded);
+    assert_eq!(verdicts(3, &observations(3, |_, _| LinkState::Slow)), NodeVerdicts::new());
+}
+
+#[test]
+fn a_map_is_stale_only_behind_a_majority() {
+    let mut all = observations(3, |_, _| LinkState::Works);
+    all[0].map_index = Some(7);
+    all[0].stale_map_ms = 9_000;
+    all[1].map_index = Some(8);
+    all[2].map_index = Some(7);
+    assert_eq!(verdicts(3, &all), NodeVerdicts::new());
+    all[2].map_index = Some(8);
+    assert_eq!(verdicts(3, &all).fault(NodeId(1)), Some(NodeFault::StaleMap));
+}
+
+#[test]
+fn one_faulty_node_never_gets_a_sound_one_blamed() {
+    for seed in 0..2_000u64 {
+        let size = 2 + seed % 6;
+        let faulty = 1 + roll(seed, size);
+        let mut all = observations(size, |from, to| {
+            if from == faulty || to == faulty { any_state((seed, from, to)) } else { LinkState::Works }
+        });
+        all.retain(|seen| seen.node == NodeId(1) || roll((seed, seen.node), 5) > 0);
+        for (node, fault) in verdicts(size, &all).faults {
+            let stands_back = fault == NodeFault::Cut { peer: NodeId(faulty) };
+            assert!(node == NodeId(faulty) || stands_back, "seed {seed}: {node} has {fault:?}");
+        }
+    }
+}
+
+#[test]
+fn at_most_a_minority_fails() {
+    for seed in 0..2_000u64 {
+        let size = 1 + seed % 7;
+        let all = observations(size, |from, to| any_state((seed, from, to)));
+        assert!(2 * verdicts(size, &all).faults.len() < size as usize, "seed {seed}");
+    }
+}
+
+#[test]
+fn frequent_retransmissions_make_a_link_slow() {
+    for (every, expected) in [(2, LinkState::Slow), (10, LinkState::Works)] {
+        let mut link = LinkHistory::default();
+        for probe in 0..20 {
+            let took_ms = if probe % every == 1 { 205 } else { 1 };
+            link.record(ProbeOutcome::Answered { took_ms, small_ms: 1 }, 0);
+        }
+        assert_eq!(link.state(), Some(expected));
+    }
+}
+
+#[test]
+fn a_node_that_flaps_stays_out_longer_unless_it_is_needed() {
+    let mut history = FlapHistory::default();
+    let mut is_out = |fault: Option<NodeFault>, absent: Option<NodeId>, second: u64| {
+        let mut faults = BTreeMap::from_iter(fault.map(|fault| (NodeId(1), fault)));
+        history.hold(&mut faults, &BTreeSet::from_iter(absent), 1, second * 1_000);
+        !faults.is_empty()
+    };
+    for (failed_at, back_after) in [(0, 2), (40, 4), (80, 16), (120, 32), (400, 2)] {
+        assert!(is_out(Some(NodeFault::Disk), None, failed_at));
+        assert!(!is_out(None, Some(NodeId(2)), failed_at + 1));
+        assert_eq!((1..40).find(|after| !is_out(None, None, failed_at + after)), Some(back_after));
+    }
+}
+
+#[test]
+fn a_node_that_was_paused_blames_nobody() {
+    let mut monitor = VerdictMonitor::new(NodeId(1), 0, 0);
+    monitor.set_members((1..=3).map(NodeId).collect());
+    monitor.hear(observations(3, |_, _| LinkState::Works), 0);
+    monitor.tick(OwnSample::default(), &|_| false, 0);
+    for peer in monitor.probed() {
+        monitor.begin_probe(peer, 0);
+        monitor.end_probe(peer, ProbeOutcome::Failed(LinkFault::NoAnswer));
+    }
+    let sample = OwnSample { delay_ms: 30_000, ..OwnSample::default() };
+    assert_eq!(monitor.tick(sample, &|_| false, 30_000), NodeVerdicts::new());
+    assert_eq!(monitor.news_for(NodeId(2), 30_000)[0].faulty_links().count(), 0);
+}
+
+#[test]
+fn a_thousand_nodes_find_a_fault_at_a_constant_cost() {
+    let members = Vec::from_iter((0..1_000).map(NodeId));
+    let faulty = NodeId(500);
+    let sample = OwnSample { leader: Some(NodeId(0)), ..OwnSample::default() };
+    let mut monitors = Vec::from_iter(members.iter().map(|node| VerdictMonitor::new(*node, 0, 0)));
+    for monitor in &mut monitors {
+        monitor.set_members(members.clone());
+    }
+    let mut convinced = BTreeSet::new();
+    for tick in 0..11u64 {
+        let now_ms = 10_000 + tick * TICK_MS;
+        let mut calls = vec![0; members.len()];
+        for (index, &from) in members.iter().enumerate() {
+            for node in monitors[index].tick(sample, &|_| false, now_ms).faults.into_keys() {
+                assert_eq!(node, faulty);
+                convinced.insert(from);
+            }
+            let probed = if tick.is_multiple_of(3) { monitors[index].probed() } else { Vec::new() };
+            assert!(probed.len() <= 9);
+            for to in probed {
+                monitors[index].begin_probe(to, now_ms);
+                calls[to.0 as usize] += 1;
+                if from != faulty && to != faulty {
+                    let news = monitors[index].news_for(to, now_ms);
+                    assert!(news.len() <= 8);
+                    monitors[to.0 as usize].hear(news, now_ms);
+                    monitors[index].end_probe(to, ProbeOutcome::Answered { took_ms: 1, small_ms: 1 });
+                }
+            }
+        }
+        assert!(calls.iter().all(|count| *count <= 20));
+    }
+    assert!(convinced.contains(&NodeId(0)) && convinced.contains(&faulty), "{convinced:?}");
+}
