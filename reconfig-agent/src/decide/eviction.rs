@@ -112,12 +112,11 @@ fn is_stalled(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
     let has_passed = progress.passed_barrier_of(database.epoch);
     if matches!(database.phase, Phase::Promoting { .. }) {
         let is_hung = view.report(primary).is_some_and(|report| report.run == RunState::Hung);
-        let is_long_attached = |voter: &ReplicaId| {
-            progress.attached.get(voter).is_some_and(|at_ms| view.now_ms > at_ms + view.timers.report_stale)
-        };
+        let has_attached_voter =
+            database.current.voters.iter().any(|voter| progress.attached.contains_key(voter));
         let waits = reports_stall(view, database)
             || progress.failures_of(OrderKind::Barrier, primary) >= BARRIER_TRIES;
-        return !has_passed && (is_hung || waits && database.current.voters.iter().any(is_long_attached));
+        return !has_passed && (is_hung || waits && has_attached_voter);
     }
     // The report may be older than a barrier that has just passed.
     let may_be_outdated = has_passed && view.now_ms < progress.entered_ms + view.timers.settle;

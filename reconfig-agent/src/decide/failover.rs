@@ -280,6 +280,13 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     {
         return restart(format!("candidate {candidate} stopped: {why}"));
     }
+    // Its node restarts a hung instance only after a fence.
+    let is_hung = view.report(candidate).is_some_and(|report| report.run == RunState::Hung);
+    if is_hung
+        && view.unhealthy_for(database, candidate) >= view.timers.report_stale + view.overload_patience()
+    {
+        return restart(format!("candidate {candidate} does not answer"));
+    }
     // The candidate restarted between two reports, and every instance starts as a standby.
     let refused = [OrderKind::Barrier, OrderKind::Open]
         .into_iter()
