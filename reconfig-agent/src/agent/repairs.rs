@@ -5,7 +5,7 @@ use super::fencing::ReplicaTask;
 use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::decide::repair_order::{RepairContext, RepairStep, ReplicaFault, is_path_sound};
-use crate::instance::{Instance, PostmasterState, StopMode};
+use crate::instance::{PostmasterState, StopMode};
 use quorate_model::disk::replica_disk;
 use quorate_model::{Database, Feature, Phase, ReplicaReport, RunState};
 use std::time::Duration;
@@ -46,21 +46,23 @@ impl Agent {
         let follows = matches!(replica.state().next_task(replica.id, database), ReplicaTask::Follow(_));
         let is_member = database.members().contains(&replica.id);
         let has_other_voters = database.is_stable() && !is_member && !database.current.voters.is_empty();
+        let verdicts = self.verdicts();
+        let is_source_fit = database.primary_node().is_some_and(|node| verdicts.fault(node).is_none());
         let is_reached = map.supports(Feature::Verdicts) && self.has_sound_path(database);
         let is_electing = matches!(database.phase, Phase::Electing { .. } | Phase::QuorumLost { .. });
         let is_full = replica_disk(&self.0.host.disks()).is_some_and(|disk| disk.state.is_unwritable());
         RepairContext {
             has_tunnel: follows && !database.is_following(),
             is_member,
-            has_sound_source: follows && has_other_voters && is_reached,
+            has_sound_source: follows && has_other_voters && is_source_fit && is_reached,
             is_awaited: is_electing && database.current.primary == replica.id,
             cannot_start: is_full || map.missing_major(database.id, self.0.node).is_some(),
-            is_overloaded: self.verdicts().is_overloaded,
-            patience: replica.instance.real().map_or(Duration::ZERO, Instance::repair_patience),
+            is_overloaded: verdicts.is_overloaded,
+            patience: self.patience(),
         }
     }
 
-    /// Whether no verdict speaks against this node, the primary's, or their link.
+    /// Whether this node and the primary's reach each other.
     pub(super) fn has_sound_path(&self, database: &Database) -> bool {
         database.primary_node().is_none_or(|node| is_path_sound(&self.verdicts(), self.0.node, node))
     }

@@ -48,6 +48,7 @@ fn would_copy_help(view: &ClusterView<'_>, database: &Database, replica: Replica
         && !view.map.is_damaged(database, primary)
         && !view.verdicts.is_overloaded
         && is_path_sound(view.verdicts, node, source)
+        && [node, source].iter().all(|end| view.verdicts.fault(*end).is_none())
         && !is_down(view, database, replica)
         && view.disks.get(&node).is_none_or(|disk| !disk.state.is_unwritable())
         && view.map.missing_on(database.id, node).is_none()

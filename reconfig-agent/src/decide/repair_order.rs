@@ -5,7 +5,7 @@
 //! coordinator alone knows whether the data can be spared. The coordinator also rewinds, which helps only divergent WAL.
 
 use super::replay::ReplayFault;
-use quorate_model::{NodeId, NodeVerdicts};
+use quorate_model::{NodeFault, NodeId, NodeVerdicts};
 use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -135,12 +135,17 @@ fn next_repair(
     Some((step, wait * factor + context.patience))
 }
 
-/// Whether both nodes pass their verdicts and reach each other.
+/// Whether two nodes reach each other. A verdict on a disk says nothing here: a hung walreceiver may be its cause.
 pub fn is_path_sound(verdicts: &NodeVerdicts, one: NodeId, other: NodeId) -> bool {
     let ends = [one, other];
     let is_broken =
         verdicts.broken_links.iter().any(|link| ends.contains(&link.from) && ends.contains(&link.to));
-    !is_broken && ends.iter().all(|node| verdicts.fault(*node).is_none())
+    let is_unreachable = |node: &NodeId| match verdicts.fault(*node) {
+        Some(NodeFault::Inbound(_) | NodeFault::Outbound(_)) => true,
+        Some(NodeFault::Cut { peer }) => ends.contains(&peer),
+        _ => false,
+    };
+    !is_broken && !ends.iter().any(is_unreachable)
 }
 
 /// One replica's present fault, and what has been tried against each fault.

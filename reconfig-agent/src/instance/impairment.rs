@@ -48,10 +48,6 @@ impl Instance {
         self.inner.refusal.lock().is_some()
     }
 
-    pub(crate) fn repair_patience(&self) -> Duration {
-        self.inner.limits.patience
-    }
-
     fn is_stuck(&self) -> bool {
         self.inner
             .tunnel
