@@ -135,7 +135,7 @@ fn next_repair(
     Some((step, wait * factor + context.patience))
 }
 
-/// Whether two nodes reach each other. A verdict on a disk says nothing here: a hung walreceiver may be its cause.
+/// Whether two nodes reach each other.
 pub fn is_path_sound(verdicts: &NodeVerdicts, one: NodeId, other: NodeId) -> bool {
     let ends = [one, other];
     let is_broken =
