@@ -38,6 +38,8 @@ pub fn line(seed: u64, verdict: &SeedResult, real_ms: u64) -> String {
         v.doubled_messages,
         v.hash
     );
+    let lasting = u64::from(v.had_lasting_fault);
+    text.push_str(&format!(" lasting={lasting} resume_ms={} uncovered={}", v.resume_ms, v.uncovered));
     for (kind, count) in &v.tally {
         text.push_str(&format!(" fault:{}={count}", kind.replace(' ', "_")));
     }
@@ -50,6 +52,7 @@ struct Sum {
     failed: Vec<(u64, String)>,
     values: BTreeMap<String, u64>,
     heals: Vec<u64>,
+    resumes: Vec<u64>,
 }
 
 impl Sum {
@@ -65,6 +68,8 @@ impl Sum {
             let Ok(number) = value.parse::<u64>() else { continue };
             if key == "heal_ms" {
                 self.heals.push(number);
+            } else if key == "resume_ms" {
+                self.resumes.push(number);
             }
             *self.values.entry(key.to_owned()).or_default() += number;
         }
@@ -94,6 +99,9 @@ fn arguments(seed: u64, options: &SimArgs) -> Vec<String> {
     let mut all = vec![format!("--seed={seed}"), format!("--fault-seconds={}", options.fault_seconds)];
     all.extend(choice("plant", options.plant));
     all.extend(choice("scenario", options.scenario));
+    all.extend(choice("lasting", options.lasting));
+    all.extend(options.nodes.map(|nodes| format!("--nodes={nodes}")));
+    all.extend(options.default_timers.then(|| "--default-timers".to_owned()));
     all
 }
 
@@ -177,13 +185,16 @@ fn read(pipe: Option<impl std::io::Read>) -> Vec<u8> {
     text
 }
 
+fn percentiles(times_ms: &[u64]) -> String {
+    let mut sorted = times_ms.to_vec();
+    sorted.sort_unstable();
+    let last = sorted.len().saturating_sub(1);
+    let at = |share: usize| sorted.get((sorted.len() * share / 100).min(last)).copied().unwrap_or(0);
+    format!("p50 {} ms, p99 {} ms, longest {} ms", at(50), at(99), at(100))
+}
+
 fn report(sum: &Sum, first: u64, took: Duration) {
     let hours = took.as_secs_f64() / 3600.0;
-    let mut heals = sum.heals.clone();
-    heals.sort_unstable();
-    let at = |share: usize| {
-        heals.get((heals.len() * share / 100).min(heals.len().saturating_sub(1))).copied().unwrap_or(0)
-    };
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
     let mut row = |name: &str, value: String| {
@@ -222,7 +233,10 @@ fn report(sum: &Sum, first: u64, took: Duration) {
     row("results by confirmation", sum.value("confirmed").to_string());
     row("forced recoveries", sum.value("recoveries").to_string());
     row("  results given up by them", sum.value("accepted").to_string());
-    row("time to heal", format!("p50 {} ms, p99 {} ms, longest {} ms", at(50), at(99), at(100)));
+    row("lasting faults", sum.value("lasting").to_string());
+    row("  databases without a cover", sum.value("uncovered").to_string());
+    row("  time until all others serve", percentiles(&sum.resumes));
+    row("time to heal", percentiles(&sum.heals));
     let simulated = sum.value("simulated_ms") / 1000;
     row("time", format!("{simulated} s simulated in {:.0} s", took.as_secs_f64()));
     println!("{table}");

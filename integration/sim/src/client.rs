@@ -7,10 +7,12 @@ use crate::oracle::{Floor, Oracle, ReleasedResult};
 use crate::pg::registry::Registry;
 use crate::pg::server::{NoResult, SimRole, SimServer};
 use crate::wal::KEYS;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, GateReport, NodeId, PartitionMap, Reads, ReplicaId};
 use quorate_proxy::{Gates, SessionHandle, SessionPermit};
 use quorate_transport::{CallError, Handler, PeerNetwork, RpcError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,6 +25,9 @@ const HOLD: Duration = Duration::from_secs(6);
 const GATE_WAIT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(12);
+/// A slower commit does not count for liveness.
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+const PROBE_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum SimStatement {
@@ -246,5 +251,26 @@ impl SimClient {
                 SimReply::Unknown | SimReply::Refused => self.oracle.refused(self.database, serial),
             }
         }
+    }
+}
+
+/// Whether the latest commit to each database through each entry node succeeded.
+pub type CommitOutcomes = Arc<Mutex<BTreeMap<(DatabaseId, NodeId), bool>>>;
+
+/// Commits through one entry node for as long as liveness is judged.
+pub async fn probe_commits(
+    peers: Arc<SimPeers>,
+    conditions: Arc<Conditions>,
+    database: DatabaseId,
+    entry: NodeId,
+    outcomes: CommitOutcomes,
+) {
+    while *conditions.judges_liveness.borrow() {
+        let statement = SimStatement::Write { key: entry.0 as usize % KEYS, serial: conditions.serial() };
+        let ask = SimRequest { database, statement, to_gate: None };
+        let answer = peers.call(entry, SERVICE, encode(&ask), PROBE_DEADLINE).await;
+        let reply = answer.ok().and_then(|body| decode::<SimReply>(&body).ok());
+        outcomes.lock().insert((database, entry), reply == Some(SimReply::Done));
+        sleep(PROBE_PAUSE).await;
     }
 }

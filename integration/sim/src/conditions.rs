@@ -62,6 +62,8 @@ pub struct Conditions {
     pub plant: Option<PlantedBug>,
     /// Clients begin nothing, and idle primaries offer to sleep.
     pub lull: tokio::sync::watch::Sender<bool>,
+    /// Nodes check their health, and clients try to commit through each of them.
+    pub judges_liveness: tokio::sync::watch::Sender<bool>,
     inner: Mutex<Inner>,
 }
 
@@ -71,6 +73,10 @@ struct Inner {
     pid: u32,
     /// The longest extra time of a flush, in milliseconds.
     slow_disks: BTreeMap<NodeId, u64>,
+    /// The extra time of every flush, in milliseconds.
+    stalled_disks: BTreeMap<NodeId, u64>,
+    /// The nodes that have flushed to a stalled or bad disk.
+    faulty_flushes: BTreeSet<NodeId>,
     slow_replay: BTreeSet<NodeId>,
     /// Each fault with its start in simulated milliseconds.
     bad_disks: BTreeMap<NodeId, (DiskFault, u64)>,
@@ -83,10 +89,17 @@ impl Conditions {
             serial: 0,
             pid: 1000,
             slow_disks: BTreeMap::new(),
+            stalled_disks: BTreeMap::new(),
+            faulty_flushes: BTreeSet::new(),
             slow_replay: BTreeSet::new(),
             bad_disks: BTreeMap::new(),
         };
-        Conditions { plant, lull: tokio::sync::watch::Sender::new(false), inner: Mutex::new(inner) }
+        Conditions {
+            plant,
+            lull: tokio::sync::watch::Sender::new(false),
+            judges_liveness: tokio::sync::watch::Sender::new(false),
+            inner: Mutex::new(inner),
+        }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -98,6 +111,15 @@ impl Conditions {
             Some(ms) => self.inner().slow_disks.insert(node, ms),
             None => self.inner().slow_disks.remove(&node),
         };
+    }
+
+    pub fn stall_disk(&self, node: NodeId, ms: u64) {
+        self.inner().stalled_disks.insert(node, ms);
+    }
+
+    /// Whether the node has flushed to a stalled or bad disk since the last call.
+    pub fn take_faulty_flush(&self, node: NodeId) -> bool {
+        self.inner().faulty_flushes.remove(&node)
     }
 
     pub fn slow_replay(&self, node: NodeId, is_slow: bool) {
@@ -139,7 +161,11 @@ impl Conditions {
         let mut inner = self.inner();
         let usual = inner.dice.below(3);
         let slow = inner.slow_disks.get(&node).copied().unwrap_or(0);
-        Duration::from_millis(usual + inner.dice.below(slow + 1))
+        let stall = inner.stalled_disks.get(&node).copied().unwrap_or(0);
+        if stall > 0 || inner.bad_disks.contains_key(&node) {
+            inner.faulty_flushes.insert(node);
+        }
+        Duration::from_millis(usual + stall + inner.dice.below(slow + 1))
     }
 
     /// The duration of a base backup.

@@ -18,6 +18,8 @@ mod clock;
 mod conditions;
 mod dice;
 mod faults;
+mod health;
+mod liveness;
 mod lull;
 mod net;
 mod node;
@@ -33,6 +35,7 @@ mod world;
 
 use clap::Parser;
 use conditions::PlantedBug;
+use faults::SimFaultKind;
 use scenario::Scenario;
 use std::process::ExitCode;
 
@@ -61,6 +64,15 @@ pub struct SimArgs {
     /// Plays a directed schedule against one database, instead of random faults.
     #[arg(long)]
     scenario: Option<Scenario>,
+    /// The fault that stays after the random ones. By default the seed chooses it.
+    #[arg(long, conflicts_with_all = ["scenario", "plant"])]
+    lasting: Option<SimFaultKind>,
+    /// The number of nodes. By default the seed or the scenario chooses it.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=9))]
+    nodes: Option<u64>,
+    /// Uses the daemon's timers, with which a lost replica is replaced only after five minutes.
+    #[arg(long)]
+    default_timers: bool,
     /// Prints every line of the trace as it happens.
     #[arg(long)]
     trace: bool,
@@ -82,9 +94,9 @@ fn run_seed(seed: u64, options: &SimArgs) -> ExitCode {
     trace::begin(options.trace);
     let began = clock::real_ms();
     clock::take_over(seed);
-    let (fault_ms, plant, scenario) = (options.fault_seconds * 1_000, options.plant, options.scenario);
+    let chosen = options.clone();
     // Hasher keys are drawn once per thread, and this thread drew its keys before the seed applied.
-    let world = std::thread::spawn(move || run::play(seed, fault_ms, plant, scenario));
+    let world = std::thread::spawn(move || run::play(seed, &chosen));
     let verdict = match world.join() {
         Ok(Ok(verdict)) => verdict,
         Ok(Err(error)) => {

@@ -3,6 +3,7 @@
 use crate::client::{self, SimClientHandler};
 use crate::clock;
 use crate::conditions::{Conditions, DiskFault, PlantedBug};
+use crate::health::{self, SimHealth};
 use crate::net::{self, Acceptor, ByteStream, Net, Pipe, PipePurpose, Port};
 use crate::pg::host::{SimHost, Sockets};
 use crate::pg::instance::SimNodeContext;
@@ -17,6 +18,7 @@ use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
 use quorate_proxy::codec::gate_message::{GateHandshake, understands};
 use quorate_proxy::{Gates, InMemoryProxy, ProxyConfig};
+use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::{Ring, RingConfig};
 use quorate_transport::{PeerNetwork, encode};
@@ -48,6 +50,15 @@ pub struct ClusterShape {
     pub map_voters: usize,
     /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
     pub replaces_map_voters: bool,
+    /// The nodes have the daemon's timers instead of [`timers`], so no early replacement hides a missing repair.
+    pub has_default_timers: bool,
+}
+
+impl ClusterShape {
+    pub fn of(nodes: u64) -> ClusterShape {
+        let map_voters = if nodes < 5 { 3 } else { 5 };
+        ClusterShape { nodes, map_voters, replaces_map_voters: false, has_default_timers: false }
+    }
 }
 
 /// Handles to a running node.
@@ -57,6 +68,9 @@ pub struct RunningSimNode {
     pub view: watch::Receiver<Arc<PartitionMap>>,
     pub gates: Arc<Gates>,
     pub registry: Arc<Registry>,
+    /// The agent starts once the node has read the map.
+    pub agent: Option<Agent>,
+    health: Arc<Mutex<SimHealth>>,
 }
 
 /// A node's state, for the oracle.
@@ -119,6 +133,13 @@ impl SimNode {
 
     pub fn live(&self) -> Option<RunningSimNode> {
         self.live.lock().clone()
+    }
+
+    pub fn health(&self) -> SimHealth {
+        let Some(live) = self.live() else { return SimHealth::default() };
+        let mut health = *live.health.lock();
+        health.is_serving &= !self.is_stopping();
+        health
     }
 
     pub fn observe(&self) -> Option<ObservedNode> {
@@ -304,7 +325,10 @@ impl Boot {
         tokio::spawn(driver);
 
         let host = SimHost::new(self.context.clone(), &self.sockets, peers.net().clone());
+        let checked = Arc::new(Mutex::new(SimHealth::default()));
         let live = RunningSimNode {
+            agent: None,
+            health: checked.clone(),
             map: map.clone(),
             view: map.watch(),
             gates: gates.clone(),
@@ -322,7 +346,7 @@ impl Boot {
         };
         let ground = Platform {
             record: record(id),
-            timers: timers(),
+            timers: if self.shape.has_default_timers { Timers::default() } else { timers() },
             map,
             peers: peers.clone(),
             ring,
@@ -332,6 +356,15 @@ impl Boot {
             host,
         };
         let agent = control::start(ground, stop.clone()).await?;
+        if let Some(live) = self.live.lock().as_mut() {
+            live.agent = Some(agent.clone());
+        }
+        tokio::spawn(health::check(
+            handle.clone(),
+            self.nodes.len(),
+            self.context.conditions.clone(),
+            checked,
+        ));
         peers.register(client::SERVICE, Arc::new(door));
         tokio::spawn(crate::lull::offer_sleep(agent.clone(), gates.clone(), self.context.conditions.clone()));
         let config = ProxyConfig { hold: HOLD, ..ProxyConfig::new(id, net::address(id)) };

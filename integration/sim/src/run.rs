@@ -1,14 +1,20 @@
-//! Runs one seed: setup, faults, heal phase and final checks.
+//! Runs one seed: setup, faults, one lasting fault, heal phase and final checks.
 
-use crate::conditions::PlantedBug;
-use crate::faults::Nemesis;
+use crate::SimArgs;
+use crate::dice::SimRng;
+use crate::faults::{Nemesis, SimFaultKind, SimMachineFault};
+use crate::liveness;
+use crate::node::ClusterShape;
 use crate::scenario::Scenario;
 use crate::trace;
 use crate::world::SimWorld;
+use clap::ValueEnum;
 use quorate_model::{Command, DatabaseId, DatabaseOption, NodeId, Reads};
 use std::collections::BTreeMap;
 
 const DATABASES: u64 = 3;
+/// Consecutive seeds take these sizes in turn. Only with four nodes does one have no vote on the map.
+const NODE_COUNTS: [u64; 7] = [3, 5, 3, 5, 3, 5, 4];
 /// The database that uses confirmations instead of leases.
 const CONFIRMED: &str = "d1";
 const SETUP_LIMIT_MS: u64 = 30_000;
@@ -34,6 +40,10 @@ pub struct SeedResult {
     pub recoveries: u64,
     pub accepted: u64,
     pub heal_ms: u64,
+    /// A lasting fault took effect after the random ones.
+    pub had_lasting_fault: bool,
+    pub resume_ms: u64,
+    pub uncovered: u64,
     pub elections: u64,
     pub simulated_ms: u64,
     pub messages: u64,
@@ -43,14 +53,22 @@ pub struct SeedResult {
     pub violations: Vec<String>,
 }
 
-/// Runs a seed, with random faults for `fault_ms`.
-pub fn play(
-    seed: u64,
-    fault_ms: u64,
-    plant: Option<PlantedBug>,
-    scenario: Option<Scenario>,
-) -> std::io::Result<SeedResult> {
-    let mut world = SimWorld::new(seed, plant, scenario.map(Scenario::shape))?;
+/// Returns `None` if the world draws its own shape.
+fn shape(seed: u64, options: &SimArgs) -> Option<ClusterShape> {
+    let in_turn = ClusterShape::of(NODE_COUNTS[seed as usize % NODE_COUNTS.len()]);
+    let is_drawn = options.plant.is_some() && options.nodes.is_none() && !options.default_timers;
+    let mut shape = options.scenario.map(Scenario::shape).or((!is_drawn).then_some(in_turn))?;
+    if let Some(nodes) = options.nodes {
+        shape.nodes = nodes;
+        shape.map_voters = ClusterShape::of(nodes).map_voters;
+    }
+    shape.has_default_timers |= options.default_timers;
+    Some(shape)
+}
+
+pub fn play(seed: u64, options: &SimArgs) -> std::io::Result<SeedResult> {
+    let scenario = options.scenario;
+    let mut world = SimWorld::new(seed, options.plant, shape(seed, options))?;
     let mut nemesis = Nemesis::default();
     let mut verdict = SeedResult::default();
     if set_up(&mut world, if scenario.is_some() { 1 } else { DATABASES })? {
@@ -60,11 +78,7 @@ pub fn play(
             // The scenario's extra clients would dominate the run time.
             world.let_clients_work(false);
         } else {
-            let until = nemesis.begin(&mut world, seed).max(world.now_ms + fault_ms);
-            while world.now_ms < until && world.has_no_failure() {
-                nemesis.step(&mut world);
-                world.step()?;
-            }
+            verdict.had_lasting_fault = random_faults(&mut world, &mut nemesis, seed, options)?;
         }
         if world.has_no_failure() {
             verdict.heal_ms = heal(&mut world, &mut nemesis)?;
@@ -89,6 +103,8 @@ pub fn play(
     (verdict.payments, verdict.looks) = (counts.payments, counts.looks);
     verdict.recoveries = map.databases.values().map(|d| d.epoch.data_loss).sum();
     verdict.elections = map.databases.values().map(|d| d.epoch.primary - 1).sum();
+    verdict.resume_ms = world.resume_ms;
+    verdict.uncovered = world.uncovered;
     verdict.simulated_ms = world.now_ms;
     verdict.messages = traffic.calls;
     verdict.lost_messages = traffic.lost;
@@ -150,11 +166,51 @@ fn set_up(world: &mut SimWorld, count: u64) -> std::io::Result<bool> {
     Ok(ready)
 }
 
+/// Plays a random history, and then leaves one node faulty. Returns whether that last fault took effect.
+fn random_faults(
+    world: &mut SimWorld,
+    nemesis: &mut Nemesis,
+    seed: u64,
+    options: &SimArgs,
+) -> std::io::Result<bool> {
+    // Faults of machines have their own dice, so that a new kind leaves the other draws as they are.
+    let mut dice = SimRng::new(!seed);
+    // Planted errors concern safety, and the search for them needs many short runs.
+    let tests_liveness = options.plant.is_none();
+    let has_history = options.fault_seconds > 0;
+    if has_history {
+        let until = nemesis.begin(world, seed).max(world.now_ms + options.fault_seconds * 1_000);
+        while world.now_ms < until && world.has_no_failure() {
+            nemesis.step(world);
+            if tests_liveness {
+                nemesis.step_machines(world, &mut dice);
+            }
+            world.step()?;
+        }
+    }
+    if !tests_liveness || !world.has_no_failure() {
+        return Ok(false);
+    }
+    nemesis.heal(world);
+    if world.has_lost_a_map {
+        // A voter without its copy and a faulty node are two faults, which a map of three does not survive.
+        wait(world, HEAL_LIMIT_MS, SimWorld::is_map_whole)?;
+    }
+    let drawn = dice.pick(SimFaultKind::value_variants()).copied();
+    let fault = options.lasting.or(drawn).and_then(|kind| SimMachineFault::draw(kind, world, &mut dice));
+    let Some(fault) = fault else { return Ok(false) };
+    let limit_ms = if has_history { liveness::LIMIT_AFTER_FAULTS_MS } else { liveness::LIMIT_MS };
+    fault.begin(world);
+    liveness::judge(world, fault, limit_ms)?;
+    Ok(nemesis.end_machine_fault(world, fault))
+}
+
 /// Ends all faults and returns the time until every database is healthy (safety:eventual-recovery).
 fn heal(world: &mut SimWorld, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     nemesis.heal(world);
     let from = world.now_ms;
     if !wait(world, HEAL_LIMIT_MS, SimWorld::all_healthy)? && world.has_no_failure() {
+        world.trace_state();
         let text = format!(
             "eventual-recovery: not healed within {HEAL_LIMIT_MS} ms: {:?}",
             world.describe_unhealthy()
@@ -196,6 +252,7 @@ fn final_checks(world: &mut SimWorld, verdict: &mut SeedResult) -> std::io::Resu
     trace::note("LAST FAILOVER");
     world.step()?;
     if !wait(world, HEAL_LIMIT_MS, SimWorld::all_healthy)? && world.has_no_failure() {
+        world.trace_state();
         world.oracle.fail(format!(
             "eventual-recovery: the last failover did not end: {:?}",
             world.describe_unhealthy()

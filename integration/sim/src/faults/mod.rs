@@ -1,13 +1,16 @@
 //! The nemesis injects random faults. Most are temporary, and many overlap.
 
 mod disks;
+mod machine;
 
 use crate::dice::SimRng;
 use crate::pg::instance::SimInstance;
 use crate::trace;
 use crate::world::SimWorld;
+use clap::ValueEnum;
 pub use disks::wipe;
 use disks::{lose_disk, lose_disks_of_node, lose_quorum, set_fault};
+pub use machine::{SimFaultKind, SimMachineFault};
 use quorate_model::{Command, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +47,9 @@ enum Undo {
 pub struct Nemesis {
     next: u64,
     undo: Vec<(u64, Undo)>,
+    machine_fault: Option<SimMachineFault>,
+    /// When that fault ends, or the next begins.
+    machine_change: u64,
     /// Counts the faults that took effect, by kind.
     pub tally: BTreeMap<&'static str, u64>,
 }
@@ -78,6 +84,32 @@ impl Nemesis {
         }
     }
 
+    /// Lets one machine after another half work for a while, beside the faults of [`Nemesis::step`].
+    pub fn step_machines(&mut self, world: &mut SimWorld, dice: &mut SimRng) {
+        if world.now_ms < self.machine_change {
+            return;
+        }
+        self.machine_change = world.now_ms + dice.between(500, 6_000);
+        if let Some(fault) = self.machine_fault.take() {
+            self.end_machine_fault(world, fault);
+            return;
+        }
+        let kind = dice.pick(SimFaultKind::value_variants()).copied().filter(|kind| !kind.has_equivalent());
+        self.machine_fault = kind.and_then(|kind| SimMachineFault::draw(kind, world, dice));
+        if let Some(fault) = self.machine_fault {
+            fault.begin(world);
+        }
+    }
+
+    /// Counts the fault if it took effect, and returns whether it did.
+    pub fn end_machine_fault(&mut self, world: &mut SimWorld, fault: SimMachineFault) -> bool {
+        let took_effect = fault.end(world);
+        if took_effect {
+            *self.tally.entry(fault.kind.name()).or_default() += 1;
+        }
+        took_effect
+    }
+
     /// In some worlds, cuts the link between two nodes for a long time. Returns when that ends, or zero.
     pub fn begin(&mut self, world: &mut SimWorld, seed: u64) -> u64 {
         let mut dice = world.dice.fork();
@@ -96,6 +128,9 @@ impl Nemesis {
 
     /// Ends all faults.
     pub fn heal(&mut self, world: &mut SimWorld) {
+        if let Some(fault) = self.machine_fault.take() {
+            self.end_machine_fault(world, fault);
+        }
         for (_, undo) in std::mem::take(&mut self.undo) {
             end(world, undo);
         }

@@ -6,6 +6,8 @@
 //! keeps its order, stalls while its link is cut, and breaks if the cut lasts.
 
 mod bytes;
+mod calls;
+mod filter;
 mod peers;
 mod pipe;
 pub mod wire;
@@ -13,6 +15,8 @@ pub mod wire;
 use crate::dice::SimRng;
 use crate::trace;
 use ::bytes::Bytes;
+use calls::StuckConnection;
+use filter::{SimConnection, SimPacket};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_transport::{CallError, Handler, RpcError, Service};
@@ -23,6 +27,7 @@ use tokio::sync::{Notify, broadcast, oneshot};
 use wire::SimHandshake;
 
 pub use self::bytes::ByteStream;
+pub use filter::{FilterRule, PacketFilter};
 pub use peers::{SimPeers, address};
 pub use pipe::{Pipe, PipePoll};
 use pipe::{PipeDirection, PipeState};
@@ -30,6 +35,10 @@ use pipe::{PipeDirection, PipeState};
 /// After this time on a cut link, a call is lost and a pipe breaks.
 const STALL_LIMIT_MS: u64 = 4_000;
 const RETRANSMIT_MS: u64 = 200;
+/// A pipe whose opening is dropped by a filter breaks after this time.
+const OPEN_LIMIT_MS: u64 = 2_000;
+/// A tunnel that a filter holds up is ended only by PostgreSQL's timeouts.
+const TUNNEL_LIMIT_MS: u64 = 30_000;
 /// Limit of unread datagrams per node.
 const MAILBOX_LIMIT: usize = 4_096;
 /// Share of control plane calls and datagrams that arrive twice.
@@ -77,6 +86,9 @@ pub struct LinkFaults {
     pub loss: BTreeMap<(NodeId, NodeId), u64>,
     /// Maximum extra latency in milliseconds.
     pub slow: BTreeMap<(NodeId, NodeId), u64>,
+    pub filter: Option<PacketFilter>,
+    /// No new tunnel opens.
+    pub refuses_tunnels: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -96,6 +108,9 @@ struct Inner {
     stalled: Vec<(u64, Delivery)>,
     hosts: BTreeMap<NodeId, Host>,
     calls: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
+    /// The connection that one node's calls to another share.
+    connections: BTreeMap<(NodeId, NodeId), u64>,
+    stuck: BTreeMap<u64, StuckConnection>,
     pipes: BTreeMap<u64, PipeState>,
     pub link_faults: LinkFaults,
     traffic: NetCounters,
@@ -124,6 +139,7 @@ enum Delivery {
         service: Service,
         body: Bytes,
         call: u64,
+        connection: u64,
     },
     Response {
         from: NodeId,
@@ -139,6 +155,10 @@ enum Delivery {
     Open {
         pipe: u64,
         purpose: PipePurpose,
+    },
+    /// The opener of a pipe gives up.
+    Unopened {
+        pipe: u64,
     },
     /// The next item of a pipe's direction.
     Item {
@@ -161,6 +181,8 @@ impl Net {
             stalled: Vec::new(),
             hosts: BTreeMap::new(),
             calls: BTreeMap::new(),
+            connections: BTreeMap::new(),
+            stuck: BTreeMap::new(),
             pipes: BTreeMap::new(),
             link_faults: LinkFaults::default(),
             traffic: NetCounters::default(),
@@ -174,6 +196,11 @@ impl Net {
 
     pub fn traffic(&self) -> NetCounters {
         self.0.lock().traffic
+    }
+
+    /// No connection or pipe so far has a higher number.
+    pub fn last_connection(&self) -> u64 {
+        self.0.lock().serial
     }
 
     /// Connects a started node to the network.
@@ -190,6 +217,7 @@ impl Net {
     pub fn detach(&self, node: NodeId, resets: bool) {
         let mut inner = self.0.lock();
         let host = inner.hosts.remove(&node);
+        inner.connections.retain(|(from, to), _| *from != node && *to != node);
         let now = inner.now_ms;
         let members = inner.members.clone();
         for other in members.into_iter().filter(|other| *other != node) {
@@ -223,6 +251,8 @@ impl Net {
         let mut inner = self.0.lock();
         inner.serial += 1;
         let id = inner.serial;
+        let is_tunnel = purpose.port() == Port::Tunnels;
+        let stuck_limit_ms = if is_tunnel { TUNNEL_LIMIT_MS } else { calls::UNACKNOWLEDGED_LIMIT_MS };
         let state = PipeState {
             opener,
             acceptor: taker,
@@ -230,10 +260,18 @@ impl Net {
             dead: None,
             left: 0,
             stalled_since: None,
+            stuck_limit_ms,
         };
         let end = state.directions[0].end.clone();
         inner.pipes.insert(id, state);
-        inner.send(opener, taker, Delivery::Open { pipe: id, purpose });
+        let connection = Some(SimConnection { id, dialler: opener });
+        let is_refused = is_tunnel && inner.link_faults.refuses_tunnels;
+        if is_refused || inner.drops(SimPacket { from: opener, to: taker, bytes: 0, connection }) {
+            let due = inner.now_ms + OPEN_LIMIT_MS;
+            inner.post(due, Delivery::Unopened { pipe: id });
+        } else {
+            inner.send(opener, taker, 0, Delivery::Open { pipe: id, purpose });
+        }
         Pipe { net: self.clone(), id, is_opener: true, end }
     }
 
@@ -273,6 +311,7 @@ impl Net {
                 }
             }
         }
+        inner.retry_stuck();
         inner.move_pipes(now);
     }
 
@@ -282,11 +321,11 @@ impl Net {
             Delivery::Request { to, service, .. } if inner.link_faults.blocked.contains(&(to, service)) => {
                 inner.traffic.lost += 1;
             }
-            Delivery::Request { from, to, service, body, call } => {
+            Delivery::Request { from, to, service, body, call, connection } => {
                 trace::fold(&[1, from.0, to.0, service as u64, call, body.len() as u64]);
                 let Some(host) = inner.hosts.get(&to) else {
                     let result = Err(CallError::Unreachable("nobody listens there".to_owned()));
-                    inner.send(to, from, Delivery::Response { from: to, to: from, call, result });
+                    inner.send_on(connection, Delivery::Response { from: to, to: from, call, result });
                     return;
                 };
                 let handler = host.handlers.get(&service).cloned();
@@ -299,7 +338,7 @@ impl Net {
                         None => Err(RpcError::new("this node does not offer that service (yet)")),
                     };
                     let result = result.map_err(CallError::Refused);
-                    net.0.lock().send(to, from, Delivery::Response { from: to, to: from, call, result });
+                    net.0.lock().send_on(connection, Delivery::Response { from: to, to: from, call, result });
                 });
             }
             Delivery::Response { call, result, .. } => {
@@ -338,6 +377,7 @@ impl Net {
                 let pipe = Pipe { net: self.clone(), id: pipe, is_opener: false, end };
                 runtime.spawn(async move { acceptor.accept(from, purpose, pipe) });
             }
+            Delivery::Unopened { pipe } => inner.refuse(pipe),
             Delivery::Item { pipe, to_opener } => {
                 let Some(state) = inner.pipes.get_mut(&pipe) else { return };
                 let way = &mut state.directions[usize::from(!to_opener)];
@@ -366,7 +406,7 @@ impl Delivery {
             Delivery::Open { pipe, .. } => {
                 pipes.get(pipe).map_or((NodeId(0), NodeId(0)), |p| (p.opener, p.acceptor))
             }
-            Delivery::Item { .. } => (NodeId(0), NodeId(0)),
+            Delivery::Unopened { .. } | Delivery::Item { .. } => (NodeId(0), NodeId(0)),
             Delivery::Lost { at, about } => (*about, *at),
         }
     }
@@ -390,7 +430,16 @@ impl Inner {
         latency
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, parcel: Delivery) {
+    fn drops(&mut self, packet: SimPacket) -> bool {
+        self.link_faults.filter.as_mut().is_some_and(|filter| filter.drops(packet))
+    }
+
+    fn delay(&mut self, packet: SimPacket) -> u64 {
+        let now = self.now_ms;
+        self.link_faults.filter.as_mut().map_or(0, |filter| filter.delay(packet, now))
+    }
+
+    fn send(&mut self, from: NodeId, to: NodeId, delay: u64, parcel: Delivery) {
         let now = self.now_ms;
         if self.link_faults.cut.contains(&(from, to)) {
             let is_open = matches!(parcel, Delivery::Open { .. });
@@ -401,7 +450,7 @@ impl Inner {
             }
             return;
         }
-        let due = now + self.latency(from, to, true);
+        let due = now + delay + self.latency(from, to, true);
         self.post(due, parcel);
     }
 }

@@ -1,5 +1,6 @@
 //! A node's interface to the network: calls and the ring's datagrams.
 
+use super::filter::SimPacket;
 use super::{ByteStream, Delivery, Mailbox, Net, PipePurpose, TWICE_PERMILLE};
 use bytes::Bytes;
 use quorate_model::NodeId;
@@ -54,18 +55,20 @@ impl PeerNetwork for SimPeers {
             let call = inner.serial;
             let (reply, answer) = oneshot::channel();
             inner.calls.insert(call, reply);
-            let request = Delivery::Request { from: self.node, to, service, body, call };
+            let connection = *inner.connections.entry((self.node, to)).or_insert(call);
+            let request = Delivery::Request { from: self.node, to, service, body, call, connection };
             if to == self.node {
                 let now = inner.now_ms;
                 inner.post(now, request);
             } else {
                 let control = matches!(service, Service::Raft | Service::Agent);
-                if control && inner.dice.chance(TWICE_PERMILLE) {
+                // The second copy would bypass a filter.
+                if control && inner.link_faults.filter.is_none() && inner.dice.chance(TWICE_PERMILLE) {
                     inner.traffic.doubled += 1;
                     let later = inner.now_ms + 1 + inner.dice.below(300);
                     inner.post(later, request.clone());
                 }
-                inner.send(self.node, to, request);
+                inner.send_on(connection, request);
             }
             answer
         };
@@ -136,7 +139,8 @@ impl Datagrams for SimDatagrams {
         let link = (self.node, to);
         let mut inner = self.net.0.lock();
         let loss = inner.link_faults.loss.get(&link).copied().unwrap_or(0);
-        if inner.link_faults.cut.contains(&link) || inner.dice.chance(loss) {
+        let packet = SimPacket { from: self.node, to, bytes: bytes.len(), connection: None };
+        if inner.link_faults.cut.contains(&link) || inner.drops(packet) || inner.dice.chance(loss) {
             inner.traffic.lost += 1;
             return;
         }

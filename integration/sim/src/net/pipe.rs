@@ -1,5 +1,6 @@
 //! Pipes: ordered connections that stall while their link is cut, and break if the cut lasts.
 
+use super::filter::{SimConnection, SimPacket};
 use super::{Delivery, Inner, Net, STALL_LIMIT_MS};
 use crate::net::wire::PipeMessage;
 use futures::task::AtomicWaker;
@@ -20,8 +21,10 @@ pub(super) struct PipeState {
     pub(super) dead: Option<NodeId>,
     /// The number of ends that were dropped or never accepted.
     pub(super) left: u32,
-    /// When an item began to wait on a cut link.
+    /// When an item began to wait on a cut link or at a filter.
     pub(super) stalled_since: Option<u64>,
+    /// The pipe breaks when a filter has held it up for this long.
+    pub(super) stuck_limit_ms: u64,
 }
 
 #[derive(Default)]
@@ -76,15 +79,32 @@ impl Inner {
         self.schedule(pipe, to_opener, now);
     }
 
-    /// Schedules the unscheduled items of one direction.
-    pub(super) fn schedule(&mut self, pipe: u64, to_opener: bool, now: u64) {
-        let Some(state) = self.pipes.get(&pipe) else { return };
+    /// The first unscheduled item of one direction.
+    fn next_packet(&self, pipe: u64, to_opener: bool) -> Option<SimPacket> {
+        let state = self.pipes.get(&pipe)?;
         let (from, to) =
             if to_opener { (state.acceptor, state.opener) } else { (state.opener, state.acceptor) };
+        let way = &state.directions[usize::from(!to_opener)];
+        let (_, item) = way.in_flight.iter().find(|(due, _)| *due == u64::MAX)?;
+        let bytes = match item {
+            Item::Message(message) => message.size(),
+            Item::Closed | Item::Broken => 0,
+        };
+        let connection = Some(SimConnection { id: pipe, dialler: state.opener });
+        Some(SimPacket { from, to, bytes, connection })
+    }
+
+    /// Schedules the unscheduled items of one direction, up to the first that a filter drops.
+    pub(super) fn schedule(&mut self, pipe: u64, to_opener: bool, now: u64) {
         let at = usize::from(!to_opener);
-        let count = state.directions[at].in_flight.iter().filter(|(due, _)| *due == u64::MAX).count();
-        for _ in 0..count {
-            let latency = self.latency(from, to, true);
+        while let Some(packet) = self.next_packet(pipe, to_opener) {
+            if self.drops(packet) {
+                if let Some(state) = self.pipes.get_mut(&pipe) {
+                    state.stalled_since.get_or_insert(now);
+                }
+                return;
+            }
+            let latency = self.latency(packet.from, packet.to, true) + self.delay(packet);
             let Some(state) = self.pipes.get_mut(&pipe) else { return };
             let way = &mut state.directions[at];
             let due = way.last_due.max(now + latency);
@@ -119,28 +139,22 @@ impl Inner {
         }
         let ids: Vec<u64> = self.pipes.keys().copied().collect();
         for id in ids {
-            let mut stalled = false;
+            let mut is_cut = false;
+            let mut is_stuck = false;
             for to_opener in [true, false] {
-                let Some(state) = self.pipes.get(&id) else { continue };
-                let (from, to) =
-                    if to_opener { (state.acceptor, state.opener) } else { (state.opener, state.acceptor) };
-                let waits = state.directions[usize::from(!to_opener)]
-                    .in_flight
-                    .iter()
-                    .any(|(due, _)| *due == u64::MAX);
-                if !waits {
-                    continue;
-                }
-                if self.link_faults.cut.contains(&(from, to)) {
-                    stalled = true;
+                let Some(packet) = self.next_packet(id, to_opener) else { continue };
+                if self.link_faults.cut.contains(&(packet.from, packet.to)) {
+                    is_cut = true;
                 } else {
                     self.schedule(id, to_opener, now);
+                    is_stuck |= self.next_packet(id, to_opener).is_some();
                 }
             }
             let Some(state) = self.pipes.get_mut(&id) else { continue };
-            if !stalled {
+            let limit = if is_cut { STALL_LIMIT_MS } else { state.stuck_limit_ms };
+            if !is_cut && !is_stuck {
                 state.stalled_since = None;
-            } else if now - *state.stalled_since.get_or_insert(now) >= STALL_LIMIT_MS {
+            } else if now - *state.stalled_since.get_or_insert(now) >= limit {
                 state.directions.iter().for_each(|way| way.end.take(Item::Broken));
                 self.pipes.remove(&id);
             }
@@ -162,6 +176,8 @@ impl Inner {
             // The peer notices through keepalives.
             let now = self.now_ms;
             let way = &mut state.directions[usize::from(!to_opener)];
+            // Nobody retransmits what had not left the machine.
+            way.in_flight.retain(|(due, _)| *due != u64::MAX);
             let due = way.last_due.max(now + STALL_LIMIT_MS);
             way.last_due = due;
             way.in_flight.push_back((due, Item::Broken));

@@ -4,6 +4,13 @@ use crate::wal::Record;
 use quorate_model::{DatabaseId, Epoch, Lsn, ReplicaId, Timeline};
 use std::sync::Arc;
 
+const SMALL_MESSAGE_BYTES: usize = 100;
+const PAGE_BYTES: usize = 8_192;
+/// One record in so many carries the image of a page.
+const RECORDS_PER_IMAGE: u64 = 16;
+/// A message cannot arrive in parts, so none counts for more than this.
+const LARGEST_MESSAGE_BYTES: usize = 256 << 10;
+
 #[derive(Clone, Debug)]
 pub struct SimHandshake {
     pub database: DatabaseId,
@@ -45,4 +52,19 @@ pub enum PipeMessage {
         records: Arc<[Record]>,
         history: Arc<[(Timeline, Lsn)]>,
     },
+}
+
+impl PipeMessage {
+    /// The bytes that it would take on a real network.
+    pub fn size(&self) -> usize {
+        match self {
+            PipeMessage::Wal { records, .. } => {
+                let images = records.iter().filter(|r| r.serial.is_multiple_of(RECORDS_PER_IMAGE)).count();
+                (records.len() * SMALL_MESSAGE_BYTES + images * PAGE_BYTES).min(LARGEST_MESSAGE_BYTES)
+            }
+            PipeMessage::Flushed(_) => SMALL_MESSAGE_BYTES,
+            PipeMessage::Bytes(bytes) => bytes.len(),
+            PipeMessage::Backup { .. } => LARGEST_MESSAGE_BYTES,
+        }
+    }
 }

@@ -86,6 +86,13 @@ impl SimDisks {
         self.all().entry((node, replica)).or_default().clone()
     }
 
+    /// Whether the replica has data from which it can start.
+    pub fn is_intact(&self, node: NodeId, replica: ReplicaId) -> bool {
+        let Some(disk) = self.all().get(&(node, replica)).cloned() else { return false };
+        let content = disk.content();
+        content.complete && !content.rewinding
+    }
+
     pub fn on(&self, node: NodeId) -> Vec<ReplicaId> {
         self.all().keys().filter(|(n, _)| *n == node).map(|(_, id)| *id).collect()
     }

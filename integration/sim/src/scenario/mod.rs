@@ -1,8 +1,10 @@
 //! Directed fault schedules, for situations that random faults reach too rarely.
 //!
-//! A scenario fixes the order of its faults; the seed decides their timing, the network and the clients. It checks
-//! nothing and does not know what is planted: the usual oracles, the heal phase and the last failover judge the run.
+//! A scenario fixes the order of its faults; the seed decides their timing, the network and the clients. It does not
+//! know what is planted. The usual oracles, the heal phase and the last failover judge the run; only the schedules
+//! with a lasting fault have checks of their own.
 
+mod lasting;
 mod stage;
 
 use crate::conditions::DiskFault;
@@ -40,6 +42,22 @@ pub enum Scenario {
     LostMajority,
     /// The database sleeps and wakes again and again, with a fault at any step.
     Sleep,
+    /// The primary's node loses its full-sized packets for good.
+    LargePackets,
+    /// A new primary's only voter is lost before the barrier, and the former primary returns divergent.
+    FailoverLosesVoter,
+    /// The power fails after a failover, and the new primary's machine stays off.
+    TwoOfThreeReturn,
+    /// Nobody can call the map's leader, whose own calls work.
+    UnreachableLeader,
+    /// Nobody can call a voter's node; then the primary's postmaster hangs.
+    UnfenceableVoter,
+    /// Two nodes with replicas are cut from each other for good, which must rebuild nothing.
+    CutPair,
+    /// Every disk takes seconds to flush, which must move nothing.
+    AllSlow,
+    /// A node fails whenever it is back, and must stay out for longer each time.
+    Flapping,
 }
 
 type Played = Result<(), Interrupted>;
@@ -48,11 +66,19 @@ impl Scenario {
     pub fn shape(self) -> ClusterShape {
         let (nodes, map_voters) = match self {
             Scenario::LostMachines | Scenario::LostMajority => (5, 3),
-            Scenario::StaleElection => (5, 5),
+            Scenario::StaleElection | Scenario::CutPair => (5, 5),
             Scenario::RebuiltVoter | Scenario::StaleEntry | Scenario::Sleep => (4, 3),
             _ => (3, 3),
         };
-        ClusterShape { nodes, map_voters, replaces_map_voters: true }
+        let has_default_timers = matches!(
+            self,
+            Scenario::LargePackets
+                | Scenario::FailoverLosesVoter
+                | Scenario::TwoOfThreeReturn
+                | Scenario::UnreachableLeader
+                | Scenario::UnfenceableVoter
+        );
+        ClusterShape { nodes, map_voters, replaces_map_voters: !has_default_timers, has_default_timers }
     }
 
     /// Plays the schedule against the world's only database. Returns whether it got to its end.
@@ -71,6 +97,14 @@ impl Scenario {
             Scenario::Overload => overload,
             Scenario::LostMajority => lost_majority,
             Scenario::Sleep => sleep,
+            Scenario::LargePackets => lasting::large_packets,
+            Scenario::FailoverLosesVoter => lasting::failover_loses_voter,
+            Scenario::TwoOfThreeReturn => lasting::two_of_three_return,
+            Scenario::UnreachableLeader => lasting::unreachable_leader,
+            Scenario::UnfenceableVoter => lasting::unfenceable_voter,
+            Scenario::CutPair => lasting::cut_pair,
+            Scenario::AllSlow => lasting::all_slow,
+            Scenario::Flapping => lasting::flapping,
         };
         let played = Stage::new(world).and_then(|mut stage| {
             stage.pass(300, 900)?;

@@ -169,6 +169,16 @@ impl Stage<'_> {
         }
     }
 
+    /// The postmaster hangs until the daemon ends it.
+    pub fn hang_postmaster(&self, node: NodeId) -> Played {
+        let machine = &self.world.nodes[index(node)];
+        let instances = machine.live().ok_or(Interrupted::Missed)?.registry.instances();
+        let hung = machine.as_kernel(|| instances.iter().any(|instance| instance.hang(false)));
+        trace::running(NodeId(0));
+        trace::note(&format!("FAULT postmaster on {node} stopped: {hung}"));
+        if hung { Ok(()) } else { Err(Interrupted::Missed) }
+    }
+
     pub fn set_all_disks(&self, fault: Option<DiskFault>) {
         trace::note(&format!("FAULT of all disks: {fault:?}"));
         self.world.nodes.iter().for_each(|node| node.set_disk_fault(fault));

@@ -1,9 +1,10 @@
 //! A cluster, its network, its clients and its time: everything that one seed decides.
 
 mod operator;
+mod state;
 
 use crate::application::Application;
-use crate::client::SimClient;
+use crate::client::{self, CommitOutcomes, SimClient};
 use crate::clock;
 use crate::conditions::{Conditions, PlantedBug};
 use crate::dice::SimRng;
@@ -48,6 +49,10 @@ pub struct SimWorld {
     pub dice: SimRng,
     /// A node has lost its copy of the map.
     pub has_lost_a_map: bool,
+    /// How long liveness was broken under the lasting fault.
+    pub resume_ms: u64,
+    /// The databases that did not have to commit under it.
+    pub uncovered: u64,
     ids: Vec<NodeId>,
     shape: ClusterShape,
     clients: NodeRuntime,
@@ -65,10 +70,7 @@ impl SimWorld {
         shape: Option<ClusterShape>,
     ) -> std::io::Result<SimWorld> {
         let mut dice = SimRng::new(seed);
-        let shape = shape.unwrap_or_else(|| match dice.between(4, 5) {
-            4 => ClusterShape { nodes: 4, map_voters: 3, replaces_map_voters: false },
-            nodes => ClusterShape { nodes, map_voters: 5, replaces_map_voters: false },
-        });
+        let shape = shape.unwrap_or_else(|| ClusterShape::of(dice.between(4, 5)));
         let ids: Vec<NodeId> = (1..=shape.nodes).map(NodeId).collect();
         let mut members = ids.clone();
         members.sort_unstable();
@@ -99,6 +101,8 @@ impl SimWorld {
             databases: Vec::new(),
             dice,
             has_lost_a_map: false,
+            resume_ms: 0,
+            uncovered: 0,
             ids,
             shape,
             clients: NodeRuntime::new()?,
@@ -213,6 +217,22 @@ impl SimWorld {
         maps.max_by_key(age).unwrap_or_default()
     }
 
+    /// The node that leads the map in the newest term.
+    pub fn leader(&self) -> Option<NodeId> {
+        let views = self.nodes.iter().filter_map(SimNode::live).map(|live| *live.map.leadership().borrow());
+        views.filter(|view| view.is_me).max_by_key(|view| view.term)?.leader
+    }
+
+    /// Whether every node has read the map, takes part in Raft, and knows all the voters.
+    pub fn is_map_whole(&self) -> bool {
+        self.nodes.iter().all(|node| {
+            node.live().is_some_and(|live| {
+                let is_member = live.map.role_of(node.id) != "unknown";
+                is_member && live.agent.is_some() && live.map.voters().len() == self.shape.map_voters
+            })
+        })
+    }
+
     /// Proposes a command at a random running node.
     pub fn propose(&mut self, command: Command) {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].live().is_some()).collect();
@@ -256,6 +276,21 @@ impl SimWorld {
             };
             self.clients.handle().spawn(client.run());
         }
+    }
+
+    /// Starts a client for each database at each node.
+    pub fn probe_commits(&self) -> CommitOutcomes {
+        let peers = self.net.attach(CLIENTS, self.clients.handle().clone());
+        let outcomes = CommitOutcomes::default();
+        for &database in &self.databases {
+            for &entry in &self.ids {
+                let conditions = self.conditions.clone();
+                let probe =
+                    client::probe_commits(peers.clone(), conditions, database, entry, outcomes.clone());
+                self.clients.handle().spawn(probe);
+            }
+        }
+        outcomes
     }
 
     /// `tunes`: see [`Application::tunes`].
