@@ -7,6 +7,7 @@ use quorate_model::NodeId;
 use std::collections::VecDeque;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
@@ -63,6 +64,11 @@ pub fn at(now_ms: u64) {
 
 pub fn now_ms() -> u64 {
     TRACE.now_ms.load(Ordering::Relaxed)
+}
+
+/// The simulated time since a wait began, or zero if nothing waits.
+pub fn since(began_ms: Option<u64>) -> Duration {
+    Duration::from_millis(began_ms.map_or(0, |began| now_ms() - began))
 }
 
 pub fn running(node: NodeId) {

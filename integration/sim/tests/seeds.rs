@@ -158,3 +158,22 @@ fn one_survivor_recovers_the_map_and_the_former_majority_stays_out() {
         assert!(passes(seed, "lost-majority"), "seed {seed}");
     }
 }
+
+#[test]
+fn commits_go_on_beside_a_machine_that_stays_faulty() {
+    for scenario in ["large-packets", "failover-loses-voter", "two-of-three-return", "unreachable-leader"] {
+        assert!(passes(1, scenario), "{scenario}");
+    }
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn stalls_are_repaired_and_nothing_moves_without_need() {
+    for scenario in
+        ["unfenceable-voter", "stalled-primary", "stalled-standby", "cut-pair", "all-slow", "flapping"]
+    {
+        for seed in 1..=2 {
+            assert!(passes(seed, scenario), "{scenario}, seed {seed}");
+        }
+    }
+}

@@ -26,6 +26,9 @@ pub enum SimFaultKind {
     FullDisk,
     FailingDisk,
     PowerOff,
+    /// Only a scenario has this fault, because a primary with a single standby cannot be blamed for it.
+    #[value(skip)]
+    NoWal,
 }
 
 impl SimFaultKind {
@@ -49,6 +52,7 @@ impl SimFaultKind {
             Self::FullDisk => "disk full",
             Self::FailingDisk => "disk errors",
             Self::PowerOff => "power loss",
+            Self::NoWal => "no WAL sent",
         }
     }
 }
@@ -99,6 +103,7 @@ impl SimMachineFault {
                 let last = world.net.last_connection();
                 self.filter(world, FilterRule::DropUpTo(last));
             }
+            SimFaultKind::NoWal => self.filter(world, FilterRule::DropWal),
             SimFaultKind::NarrowLink => self.filter(world, FilterRule::Narrow),
             SimFaultKind::CutPair => self.filter(world, FilterRule::DropPeer(self.peer.unwrap_or(self.node))),
             SimFaultKind::SlowDisk => world.conditions.stall_disk(self.node, SLOW_FLUSH_MS),

@@ -32,7 +32,7 @@ impl Inner {
             _ => ((to, from), 0),
         };
         let connection = Some(SimConnection { id, dialler: ends.0 });
-        let packet = SimPacket { from, to, bytes, connection };
+        let packet = SimPacket { from, to, bytes, is_wal: false, connection };
         if !self.drops(packet) {
             let delay = self.delay(packet);
             self.send(from, to, delay, parcel);

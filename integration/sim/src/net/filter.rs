@@ -18,6 +18,8 @@ pub enum FilterRule {
     /// Connections that the node dials carry nothing.
     DropOutbound,
     DropLarge,
+    /// The node sends no WAL, which no probe of its links shows.
+    DropWal,
     /// The connections up to this one carry nothing, and later ones work.
     DropUpTo(u64),
     DropPeer(NodeId),
@@ -30,6 +32,7 @@ pub(super) struct SimPacket {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) bytes: usize,
+    pub(super) is_wal: bool,
     /// A datagram has none.
     pub(super) connection: Option<SimConnection>,
 }
@@ -73,6 +76,7 @@ impl PacketFilter {
             FilterRule::DropLarge => packet.bytes > SMALL_PACKET_BYTES,
             FilterRule::DropUpTo(last) => packet.connection.is_some_and(|c| c.id <= last),
             FilterRule::DropPeer(peer) => packet.from == peer || packet.to == peer,
+            FilterRule::DropWal => packet.is_wal && packet.from == self.node,
             FilterRule::Narrow => false,
         };
         let drops = matches && self.applies_to(packet);

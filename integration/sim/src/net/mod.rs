@@ -266,7 +266,9 @@ impl Net {
         inner.pipes.insert(id, state);
         let connection = Some(SimConnection { id, dialler: opener });
         let is_refused = is_tunnel && inner.link_faults.refuses_tunnels;
-        if is_refused || inner.drops(SimPacket { from: opener, to: taker, bytes: 0, connection }) {
+        if is_refused
+            || inner.drops(SimPacket { from: opener, to: taker, bytes: 0, is_wal: false, connection })
+        {
             let due = inner.now_ms + OPEN_LIMIT_MS;
             inner.post(due, Delivery::Unopened { pipe: id });
         } else {

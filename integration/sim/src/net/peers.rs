@@ -24,6 +24,46 @@ impl SimPeers {
         &self.net
     }
 
+    async fn send_call(
+        &self,
+        to: NodeId,
+        service: Service,
+        body: Bytes,
+        deadline: Duration,
+        is_shared: bool,
+    ) -> Result<Bytes, CallError> {
+        let answer = {
+            let mut inner = self.net.0.lock();
+            inner.serial += 1;
+            inner.traffic.calls += 1;
+            let call = inner.serial;
+            let (reply, answer) = oneshot::channel();
+            inner.calls.insert(call, reply);
+            let connection =
+                if is_shared { *inner.connections.entry((self.node, to)).or_insert(call) } else { call };
+            let request = Delivery::Request { from: self.node, to, service, body, call, connection };
+            if to == self.node {
+                let now = inner.now_ms;
+                inner.post(now, request);
+            } else {
+                let control = matches!(service, Service::Raft | Service::Agent);
+                // The second copy would bypass a filter.
+                if control && inner.link_faults.filter.is_none() && inner.dice.chance(TWICE_PERMILLE) {
+                    inner.traffic.doubled += 1;
+                    let later = inner.now_ms + 1 + inner.dice.below(300);
+                    inner.post(later, request.clone());
+                }
+                inner.send_on(connection, request);
+            }
+            answer
+        };
+        match tokio::time::timeout(deadline, answer).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(CallError::Unreachable("the connection broke".to_owned())),
+            Err(_) => Err(CallError::Timeout(deadline)),
+        }
+    }
+
     /// The node's socket for datagrams.
     pub fn datagrams(&self) -> Option<SimDatagrams> {
         let mailbox = self.net.0.lock().hosts.get(&self.node)?.mailbox.clone();
@@ -48,35 +88,22 @@ impl PeerNetwork for SimPeers {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        let answer = {
-            let mut inner = self.net.0.lock();
-            inner.serial += 1;
-            inner.traffic.calls += 1;
-            let call = inner.serial;
-            let (reply, answer) = oneshot::channel();
-            inner.calls.insert(call, reply);
-            let connection = *inner.connections.entry((self.node, to)).or_insert(call);
-            let request = Delivery::Request { from: self.node, to, service, body, call, connection };
-            if to == self.node {
-                let now = inner.now_ms;
-                inner.post(now, request);
-            } else {
-                let control = matches!(service, Service::Raft | Service::Agent);
-                // The second copy would bypass a filter.
-                if control && inner.link_faults.filter.is_none() && inner.dice.chance(TWICE_PERMILLE) {
-                    inner.traffic.doubled += 1;
-                    let later = inner.now_ms + 1 + inner.dice.below(300);
-                    inner.post(later, request.clone());
-                }
-                inner.send_on(connection, request);
-            }
-            answer
-        };
-        match tokio::time::timeout(deadline, answer).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(CallError::Unreachable("the connection broke".to_owned())),
-            Err(_) => Err(CallError::Timeout(deadline)),
-        }
+        self.send_call(to, service, body, deadline, true).await
+    }
+
+    async fn call_anew(
+        &self,
+        to: NodeId,
+        service: Service,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.send_call(to, service, body, deadline, false).await
+    }
+
+    async fn replace_connections(&self, to: NodeId, _deadline: Duration) {
+        // Simulated sessions share no connection, and each breaks by its own limit.
+        self.net.0.lock().connections.remove(&(self.node, to));
     }
 
     fn register(&self, service: Service, handler: Arc<dyn Handler>) {
@@ -139,7 +166,7 @@ impl Datagrams for SimDatagrams {
         let link = (self.node, to);
         let mut inner = self.net.0.lock();
         let loss = inner.link_faults.loss.get(&link).copied().unwrap_or(0);
-        let packet = SimPacket { from: self.node, to, bytes: bytes.len(), connection: None };
+        let packet = SimPacket { from: self.node, to, bytes: bytes.len(), is_wal: false, connection: None };
         if inner.link_faults.cut.contains(&link) || inner.drops(packet) || inner.dice.chance(loss) {
             inner.traffic.lost += 1;
             return;

@@ -91,7 +91,8 @@ impl Inner {
             Item::Closed | Item::Broken => 0,
         };
         let connection = Some(SimConnection { id: pipe, dialler: state.opener });
-        Some(SimPacket { from, to, bytes, connection })
+        let is_wal = matches!(item, Item::Message(PipeMessage::Wal { .. }));
+        Some(SimPacket { from, to, bytes, is_wal, connection })
     }
 
     /// Schedules the unscheduled items of one direction, up to the first that a filter drops.
@@ -249,6 +250,18 @@ impl Pipe {
     /// Shuts down the sending side.
     pub fn end(&self) {
         self.net.0.lock().push_item(self.id, !self.is_opener, Item::Closed);
+    }
+
+    pub fn has_message(&self) -> bool {
+        !self.end.arrived.lock().is_empty()
+    }
+
+    /// Whether a message is on its way here. On a real link, its first bytes would have arrived.
+    pub fn is_arriving(&self) -> bool {
+        let inner = self.net.0.lock();
+        let Some(state) = inner.pipes.get(&self.id) else { return false };
+        let next = state.directions[usize::from(!self.is_opener)].in_flight.front();
+        matches!(next, Some((due, Item::Message(_))) if *due != u64::MAX)
     }
 
     pub fn is_silent(&self) -> bool {

@@ -5,19 +5,25 @@
 use super::server::SimServer;
 use crate::net::wire::{PipeMessage, SimHandshake, SimTunnelPurpose};
 use crate::net::{self, Net, Pipe};
-use crate::wal;
+use crate::{trace, wal};
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
 use quorate_reconfig_agent::agent::host::StandbyTunnel;
+use quorate_reconfig_agent::decide::replay::{ReplayFault, ReplaySample, ReplayWatch};
 use quorate_reconfig_agent::tunnel::{DownstreamStatus, Route};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// `wal_retrieve_retry_interval`.
 const RETRY: Duration = Duration::from_millis(100);
+/// A stream that has begun or carried bytes within this time does not reconnect.
+const ALIVE_FOR_MS: u64 = 500;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A walreceiver that flushes nothing for this long hangs.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// A standby's end.
 pub struct SimDownstream {
@@ -32,6 +38,8 @@ pub struct SimDownstream {
     positions: Mutex<StreamPositions>,
     /// A walreceiver is connected or has unflushed WAL.
     receiving: AtomicBool,
+    reconnects: Notify,
+    replay_fault: Mutex<Option<ReplayFault>>,
     stopped: CancellationToken,
 }
 
@@ -46,6 +54,9 @@ struct AttachedRoute {
 struct StreamPositions {
     acknowledged: Lsn,
     upstream_end: Lsn,
+    received_bytes: u64,
+    /// Since when the walreceiver has had WAL without flushing any.
+    behind_since_ms: Option<u64>,
 }
 
 impl SimDownstream {
@@ -60,6 +71,8 @@ impl SimDownstream {
             streaming: watch::Sender::new(None),
             positions: Mutex::default(),
             receiving: AtomicBool::new(false),
+            reconnects: Notify::new(),
+            replay_fault: Mutex::default(),
             stopped: CancellationToken::new(),
         })
     }
@@ -120,6 +133,34 @@ impl SimDownstream {
         cut.run_until_cancelled(pipe.receive()).await.flatten()
     }
 
+    pub fn replay_fault(&self) -> Option<ReplayFault> {
+        *self.replay_fault.lock()
+    }
+
+    /// Samples a standby as the daemon does, until the server exits or `stop` is cancelled.
+    pub async fn watch_replay(self: Arc<Self>, server: Arc<SimServer>, stop: CancellationToken) {
+        let mut replay = ReplayWatch::default();
+        loop {
+            tokio::select! {
+                biased;
+                () = server.ended.cancelled() => break,
+                () = stop.cancelled() => break,
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
+            }
+            let end = Some(server.disk.content().end());
+            let receiver_hangs = self.flush_wait() >= STUCK_AFTER;
+            let streaming = self.streaming.borrow().is_some();
+            let sample =
+                ReplaySample { paused: false, receiver_hangs, streaming, received: end, replayed: end };
+            let follows = self.route.borrow().as_ref().is_some_and(|lane| !lane.rewind);
+            let fault = replay.observe(sample, follows, SAMPLE_INTERVAL);
+            *self.replay_fault.lock() = fault;
+            // This wakes the reconciler, which does the repairs.
+            self.streaming.send_if_modified(|_| fault.is_some());
+        }
+        *self.replay_fault.lock() = None;
+    }
+
     /// Runs a standby's walreceiver until the server exits or `stop` is cancelled. After `stop`, all received
     /// WAL is durable.
     pub async fn receive(self: Arc<Self>, server: Arc<SimServer>, stop: CancellationToken) {
@@ -133,9 +174,13 @@ impl SimDownstream {
             self.receiving.store(true, Ordering::SeqCst);
             let lost = self.stream(&server, &route, &cut, &stop).await;
             self.streaming.send_replace(None);
+            if server.receiver_hangs.load(Ordering::SeqCst) {
+                server.ended.cancelled().await;
+            }
             let received = server.disk.content().records.len();
             // The flush fails only if the server has exited.
             let _ = server.flush(received).await;
+            self.positions.lock().behind_since_ms = None;
             self.receiving.store(false, Ordering::SeqCst);
             if lost {
                 tokio::select! {
@@ -162,6 +207,7 @@ impl SimDownstream {
             (content.records.len(), content.timeline())
         };
         let pipe = self.open(route, SimTunnelPurpose::Stream { from, timeline });
+        let mut last_heard = trace::now_ms();
         loop {
             let message = tokio::select! {
                 biased;
@@ -169,8 +215,22 @@ impl SimDownstream {
                 () = cut.cancelled() => return false,
                 () = stop.cancelled() => return false,
                 message = pipe.receive() => message,
+                () = self.reconnects.notified() => {
+                    if trace::now_ms() - last_heard < ALIVE_FOR_MS || pipe.is_arriving() {
+                        continue;
+                    }
+                    trace::note(&format!("the silent tunnel of {} reconnects", self.replica));
+                    return false;
+                }
             };
+            last_heard = trace::now_ms();
+            self.positions.lock().received_bytes += message.as_ref().map_or(0, PipeMessage::size) as u64;
             let Some(PipeMessage::Wal { from, before, records, history, end }) = message else { return true };
+            self.positions.lock().behind_since_ms.get_or_insert(last_heard);
+            if server.receiver_hangs.load(Ordering::SeqCst) {
+                cut.run_until_cancelled(server.ended.cancelled()).await;
+                return false;
+            }
             let thawed = tokio::select! {
                 biased;
                 thawed = server.thawed() => thawed.is_ok(),
@@ -187,12 +247,17 @@ impl SimDownstream {
             if *self.streaming.borrow() != Some(route.epoch) {
                 self.streaming.send_replace(Some(route.epoch));
             }
+            // A walreceiver reads all that has arrived before it flushes.
+            if pipe.has_message() {
+                continue;
+            }
             let received = server.disk.content().records.len();
             if server.flush(received).await.is_err() || cut.is_cancelled() || stop.is_cancelled() {
                 return false;
             }
             let flushed = wal::end_of(received);
             self.positions.lock().acknowledged = flushed;
+            self.positions.lock().behind_since_ms = None;
             pipe.send(PipeMessage::Flushed(flushed));
         }
     }
@@ -223,6 +288,19 @@ impl StandbyTunnel for SimDownstream {
         if is_older {
             self.change(None);
         }
+    }
+
+    fn awaited_wal(&self) -> Option<u64> {
+        let positions = *self.positions.lock();
+        positions.behind_since_ms.is_none().then_some(positions.received_bytes)
+    }
+
+    fn reconnect(&self) {
+        self.reconnects.notify_waiters();
+    }
+
+    fn flush_wait(&self) -> Duration {
+        trace::since(self.positions.lock().behind_since_ms)
     }
 
     fn status(&self) -> DownstreamStatus {

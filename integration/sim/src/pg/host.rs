@@ -2,6 +2,7 @@
 
 use super::backend;
 use super::disk::SimDisk;
+use super::disk_probe::SimDiskProbe;
 use super::downstream::SimDownstream;
 use super::instance::{SimInstance, SimNodeContext};
 use super::registry::Registry;
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 const DISK_BYTES: u64 = 1 << 30;
 /// A full disk is reported after this time.
@@ -44,6 +46,7 @@ pub struct SimHost {
     net: Arc<Net>,
     registry: Arc<Registry>,
     upstreams: Arc<SimUpstreams>,
+    disk_probe: Arc<SimDiskProbe>,
 }
 
 impl SimHost {
@@ -53,7 +56,9 @@ impl SimHost {
         sockets.0.lock().insert(context.node, registry.clone());
         let upstreams = SimUpstreams::new(registry.clone());
         net.set_acceptor(context.node, Port::Tunnels, Arc::new(SimTunnelAcceptor(upstreams.clone())));
-        Arc::new(SimHost { context, net, registry, upstreams })
+        let disk_probe = Arc::new(SimDiskProbe::default());
+        tokio::spawn(disk_probe.clone().run(context.node, context.conditions.clone()));
+        Arc::new(SimHost { context, net, registry, upstreams, disk_probe })
     }
 
     pub fn registry(&self) -> &Arc<Registry> {
@@ -95,6 +100,14 @@ impl ReplicaHost for SimHost {
             free_bytes,
             state,
         }]
+    }
+
+    fn flush_wait(&self) -> Duration {
+        self.disk_probe.flush_wait()
+    }
+
+    fn probe_disks(&self) {
+        self.disk_probe.probe_soon();
     }
 
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels> {

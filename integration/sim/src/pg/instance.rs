@@ -13,8 +13,9 @@ use crate::wal::{self, SimRecordKind};
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline};
 use quorate_reconfig_agent::agent::host::ReplicaInstance;
+use quorate_reconfig_agent::decide::repair_order::ReplicaFault;
 use quorate_reconfig_agent::instance::{
-    Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+    Bootstrap, InstanceError, InstanceProgress, InstanceWaits, PostmasterState, Promotion, StopMode,
 };
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -191,6 +192,7 @@ impl SimInstance {
             stop_receiving: CancellationToken::new(),
         };
         if role == SimRole::Standby {
+            tokio::spawn(self.downstream.clone().watch_replay(server.clone(), run.stop_receiving.clone()));
             tokio::spawn(self.downstream.clone().receive(server, run.stop_receiving.clone()));
         }
         *self.run.lock() = Some(run.clone());
@@ -585,6 +587,21 @@ impl ReplicaInstance for SimInstance {
             Ok(written) => written.map(|()| run.server.disk.content().end()),
             Err(_) => Err(InstanceError::Timeout { what: WHAT, after: deadline }),
         }
+    }
+
+    fn waits(&self) -> InstanceWaits {
+        let Ok(run) = self.primary() else { return InstanceWaits::default() };
+        let flushed = self.disk.content().end();
+        InstanceWaits { flushed, flush: run.server.flush_wait(), ..InstanceWaits::default() }
+    }
+
+    fn fault(&self) -> Option<ReplicaFault> {
+        self.downstream.replay_fault().and_then(ReplicaFault::of_replay)
+    }
+
+    fn impairment(&self, leads: bool) -> Option<String> {
+        let fault = self.downstream.replay_fault().filter(|_| !leads)?;
+        Some(fault.describe().to_owned())
     }
 
     fn unusable_reason(&self) -> Option<String> {

@@ -10,6 +10,7 @@
 
 pub mod backend;
 pub mod disk;
+pub mod disk_probe;
 pub mod downstream;
 pub mod host;
 pub mod instance;

@@ -10,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -62,12 +63,15 @@ pub struct SimServer {
     state: Mutex<State>,
     /// Group commit: one flush at a time, and waiters share the next.
     flushing: tokio::sync::Mutex<()>,
+    flush_began_ms: Mutex<Option<u64>>,
     pub flushed: watch::Sender<usize>,
     released: watch::Sender<Lsn>,
     transactions: Mutex<Transactions>,
     rows: [tokio::sync::Mutex<()>; KEYS],
     /// All its processes are stopped (SIGSTOP).
     pub frozen: watch::Sender<bool>,
+    /// Its walreceiver alone is stopped, until the server exits.
+    pub receiver_hangs: AtomicBool,
     /// Cancelled when a shutdown begins, which ends all waits for the quorum.
     pub stopping: CancellationToken,
     /// Cancelled when the server exits.
@@ -114,11 +118,13 @@ impl SimServer {
                 visible: [None; KEYS],
             }),
             flushing: tokio::sync::Mutex::new(()),
+            flush_began_ms: Mutex::default(),
             flushed: watch::Sender::new(flushed),
             released: watch::Sender::new(Lsn(0)),
             transactions: Mutex::new(transactions),
             rows: Default::default(),
             frozen: watch::Sender::new(false),
+            receiver_hangs: AtomicBool::new(false),
             stopping: CancellationToken::new(),
             ended: CancellationToken::new(),
         })
@@ -192,9 +198,10 @@ impl SimServer {
             let _alone = self.flushing.lock().await;
             let target = self.disk.content().records.len();
             if self.disk.content().flushed < count {
+                *self.flush_began_ms.lock() = Some(trace::now_ms());
                 let takes = self.conditions.fsync(self.node);
                 if !takes.is_zero() {
-                    tokio::time::sleep(takes).await;
+                    self.ended.run_until_cancelled(tokio::time::sleep(takes)).await;
                 }
                 // PostgreSQL retries or restarts; either way it waits for space.
                 while self.conditions.is_full(self.node) && !self.has_exited() {
@@ -216,6 +223,13 @@ impl SimServer {
                 self.flushed.send_replace(target);
             }
         }
+    }
+
+    /// The age of the flush under way.
+    pub fn flush_wait(&self) -> Duration {
+        let is_flushing = self.flushing.try_lock().is_err();
+        let began = *self.flush_began_ms.lock();
+        trace::since(began.filter(|_| is_flushing))
     }
 
     pub fn set_names(&self, names: SimSyncNames) {

@@ -27,6 +27,8 @@ struct Served {
     admission: Option<Admission>,
     /// Admitted replicas that may rewind from this primary.
     rewinders: BTreeSet<ReplicaId>,
+    /// How far each standby has acknowledged in this term, over all its streams.
+    acknowledged: BTreeMap<ReplicaId, Lsn>,
     /// Open streams: the replica, whether it is a walreceiver, and the token that cuts it.
     streams: BTreeMap<u64, (ReplicaId, bool, CancellationToken)>,
 }
@@ -59,10 +61,17 @@ impl SimUpstreams {
         if is_stream {
             // A standby has one walreceiver, so a new stream replaces the old one.
             served.cut(|replica, stream| replica == hello.replica && stream);
+            served.acknowledged.entry(hello.replica).or_default();
         }
         let cut = CancellationToken::new();
         served.streams.insert(id, (hello.replica, is_stream, cut.clone()));
         Some((server, cut))
+    }
+
+    fn acknowledge(&self, hello: &SimHandshake, lsn: Lsn) {
+        if let Some(served) = self.served.lock().get_mut(&hello.database) {
+            served.acknowledged.insert(hello.replica, lsn);
+        }
     }
 
     fn leave(&self, database: DatabaseId, id: u64) {
@@ -103,6 +112,7 @@ impl PrimaryTunnels for SimUpstreams {
         });
         served.cut(|replica, _| !goes_on || !admission.allowed.contains(&replica));
         served.rewinders.retain(|replica| goes_on && admission.allowed.contains(replica));
+        served.acknowledged.retain(|replica, _| goes_on && admission.allowed.contains(replica));
         served.admission = Some(admission);
     }
 
@@ -118,14 +128,22 @@ impl PrimaryTunnels for SimUpstreams {
         if let Some(served) = self.served.lock().get_mut(&database) {
             served.admission = None;
             served.rewinders.clear();
+            served.acknowledged.clear();
             served.cut(|_, _| true);
         }
     }
 
     fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
-        let sockets = self.served.lock().get(&database).and_then(|s| s.admission.clone()).map(|a| a.sockets);
-        let server = sockets.and_then(|sockets| self.registry.server(&sockets));
-        server.map(|server| server.flushes()).unwrap_or_default()
+        self.served.lock().get(&database).map(|served| served.acknowledged.clone()).unwrap_or_default()
+    }
+
+    fn disconnected(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
+        let served = self.served.lock();
+        let Some(served) = served.get(&database) else { return BTreeSet::new() };
+        let streams = |standby: &ReplicaId| {
+            served.streams.values().any(|(replica, is_stream, _)| replica == standby && *is_stream)
+        };
+        served.acknowledged.keys().copied().filter(|standby| !streams(standby)).collect()
     }
 }
 
@@ -140,7 +158,7 @@ impl Acceptor for SimTunnelAcceptor {
         tokio::spawn(async move {
             match hello.purpose {
                 SimTunnelPurpose::Stream { from, timeline } => {
-                    walsender(&server, &hello, &pipe, &cut, (from, timeline)).await;
+                    walsender(&upstreams, &server, &hello, &pipe, &cut, (from, timeline)).await;
                 }
                 SimTunnelPurpose::Backup | SimTunnelPurpose::Rewind => backup(&server, &pipe, &cut).await,
             }
@@ -161,6 +179,7 @@ fn may_stream(server: &SimServer, from: usize, timeline: Timeline) -> bool {
 }
 
 async fn walsender(
+    upstreams: &SimUpstreams,
     server: &Arc<SimServer>,
     hello: &SimHandshake,
     pipe: &Pipe,
@@ -209,7 +228,10 @@ async fn walsender(
             () = server.ended.cancelled() => break,
             () = cut.cancelled() => break,
             message = pipe.receive() => match message {
-                Some(PipeMessage::Flushed(lsn)) => server.acknowledged(pipe.id(), lsn, hello.epoch),
+                Some(PipeMessage::Flushed(lsn)) => {
+                    upstreams.acknowledge(hello, lsn);
+                    server.acknowledged(pipe.id(), lsn, hello.epoch);
+                }
                 _ => break,
             },
             changed = flushed.changed() => if changed.is_err() { break },

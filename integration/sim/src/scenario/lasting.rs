@@ -6,6 +6,9 @@ use crate::faults::{SimFaultKind, SimMachineFault};
 use crate::{liveness, trace};
 use quorate_model::{NodeId, Phase, ReplicaId};
 
+/// A replica that is repaired or kept out votes again within this time.
+const RETURN_LIMIT_MS: u64 = 90_000;
+
 pub(super) fn large_packets(s: &mut Stage) -> Played {
     let fault = SimMachineFault::new(SimFaultKind::LargePackets, s.primary);
     fault.begin(s.world);
@@ -94,12 +97,30 @@ pub(super) fn flapping(s: &mut Stage) -> Played {
         s.pass(6_000, 6_500)?;
         end(s, fault)?;
         let mended = s.world.now_ms;
-        s.until(|s| s.world.all_healthy() && s.world.nodes.iter().all(|node| node.health().is_serving))?;
+        let waited = s.within(RETURN_LIMIT_MS, |s| {
+            s.world.all_healthy() && s.world.nodes.iter().all(|node| node.health().is_serving)
+        });
+        require(s, waited.is_ok(), &format!("the node did not return after {fault}"))?;
         absences.push(s.world.now_ms - mended);
     }
     // The first return may include a rewind, so only the later ones compare.
     let grows = absences[2] > absences[1] + 1_000;
     require(s, grows, &format!("after each {fault}, the node stayed out for {absences:?} ms"))
+}
+
+pub(super) fn stalled_primary(s: &mut Stage) -> Played {
+    let fault = SimMachineFault::new(SimFaultKind::NoWal, s.primary);
+    fault.begin(s.world);
+    judge(s, fault, liveness::LIMIT_MS)
+}
+
+pub(super) fn stalled_standby(s: &mut Stage) -> Played {
+    let before = replicas(s);
+    let server = s.hang_walreceiver(s.voters[0]).ok_or(Interrupted::Missed)?;
+    let waited = s.within(RETURN_LIMIT_MS, |s| server.has_exited() && s.world.all_healthy());
+    require(s, waited.is_ok(), "a standby whose walreceiver hangs was not repaired")?;
+    let stays = primary_node(s) == Some(s.primary) && replicas(s) == before;
+    require(s, stays, "a replica moved, although one standby only needed a restart")
 }
 
 /// Cuts the primary off while it writes, so that it has WAL that no other replica gets.
@@ -127,7 +148,9 @@ fn require(s: &Stage, holds: bool, otherwise: &str) -> Played {
     if holds {
         return Ok(());
     }
-    liveness::fail(s.world, otherwise);
+    if s.world.has_no_failure() {
+        liveness::fail(s.world, otherwise);
+    }
     Err(Interrupted::Missed)
 }
 

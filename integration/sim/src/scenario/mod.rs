@@ -58,6 +58,10 @@ pub enum Scenario {
     AllSlow,
     /// A node fails whenever it is back, and must stay out for longer each time.
     Flapping,
+    /// The primary sends no WAL, although its node passes every probe.
+    StalledPrimary,
+    /// A walreceiver hangs, which only a restart of its instance ends.
+    StalledStandby,
 }
 
 type Played = Result<(), Interrupted>;
@@ -77,6 +81,9 @@ impl Scenario {
                 | Scenario::TwoOfThreeReturn
                 | Scenario::UnreachableLeader
                 | Scenario::UnfenceableVoter
+                | Scenario::Flapping
+                | Scenario::StalledPrimary
+                | Scenario::StalledStandby
         );
         ClusterShape { nodes, map_voters, replaces_map_voters: !has_default_timers, has_default_timers }
     }
@@ -105,6 +112,8 @@ impl Scenario {
             Scenario::CutPair => lasting::cut_pair,
             Scenario::AllSlow => lasting::all_slow,
             Scenario::Flapping => lasting::flapping,
+            Scenario::StalledPrimary => lasting::stalled_primary,
+            Scenario::StalledStandby => lasting::stalled_standby,
         };
         let played = Stage::new(world).and_then(|mut stage| {
             stage.pass(300, 900)?;

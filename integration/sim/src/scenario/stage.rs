@@ -2,10 +2,13 @@
 
 use super::Played;
 use crate::conditions::DiskFault;
+use crate::pg::server::SimServer;
 use crate::world::SimWorld;
 use crate::{faults, trace};
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, Phase};
 use quorate_transport::Service;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The longest wait for one step, milliseconds.
 const STEP_LIMIT_MS: u64 = 30_000;
@@ -52,7 +55,11 @@ impl Stage<'_> {
     }
 
     pub fn until(&mut self, done: impl Fn(&Self) -> bool) -> Played {
-        let limit = self.world.now_ms + STEP_LIMIT_MS;
+        self.within(STEP_LIMIT_MS, done)
+    }
+
+    pub fn within(&mut self, limit_ms: u64, done: impl Fn(&Self) -> bool) -> Played {
+        let limit = self.world.now_ms + limit_ms;
         // The condition costs more than a step.
         while !(self.world.now_ms.is_multiple_of(10) && done(self)) {
             if self.world.now_ms >= limit || !self.world.has_no_failure() {
@@ -177,6 +184,15 @@ impl Stage<'_> {
         trace::running(NodeId(0));
         trace::note(&format!("FAULT postmaster on {node} stopped: {hung}"));
         if hung { Ok(()) } else { Err(Interrupted::Missed) }
+    }
+
+    /// Returns the standby's server, which must exit for the hang to end.
+    pub fn hang_walreceiver(&self, node: NodeId) -> Option<Arc<SimServer>> {
+        let instances = self.world.nodes[index(node)].live()?.registry.instances();
+        let server = instances.first()?.server()?;
+        trace::note(&format!("FAULT walreceiver on {node} stopped"));
+        server.receiver_hangs.store(true, Ordering::SeqCst);
+        Some(server)
     }
 
     pub fn set_all_disks(&self, fault: Option<DiskFault>) {

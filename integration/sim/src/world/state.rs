@@ -44,6 +44,7 @@ fn trace_node(node: &SimNode) {
         trace::note("STATE waiting for the map");
         return;
     };
+    trace::note(&format!("STATE {:?} flush wait {:?}", agent.verdicts(), agent.flush_wait()));
     for report in agent.reports() {
         trace::note(&format!(
             "STATE {} of {}: {:?} {:?} promise {} at {:?} streaming {:?} gate {:?} {:?}",
