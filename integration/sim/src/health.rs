@@ -1,4 +1,4 @@
-//! A node's health check, with the daemon's rule and intervals.
+//! The part of a node's health check that asks the map, with the daemon's rule and intervals.
 
 use crate::conditions::Conditions;
 use parking_lot::Mutex;

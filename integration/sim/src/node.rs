@@ -138,7 +138,9 @@ impl SimNode {
     pub fn health(&self) -> SimHealth {
         let Some(live) = self.live() else { return SimHealth::default() };
         let mut health = *live.health.lock();
-        health.is_serving &= !self.is_stopping();
+        let map = live.view.borrow().clone();
+        let is_ready = live.agent.as_ref().is_some_and(|agent| agent.verdicts().is_ready(self.id, &map));
+        health.is_serving &= is_ready && !self.is_stopping();
         health
     }
 

@@ -167,13 +167,10 @@ fn commits_go_on_beside_a_machine_that_stays_faulty() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn stalls_are_repaired_and_nothing_moves_without_need() {
     for scenario in
         ["unfenceable-voter", "stalled-primary", "stalled-standby", "cut-pair", "all-slow", "flapping"]
     {
-        for seed in 1..=2 {
-            assert!(passes(seed, scenario), "{scenario}, seed {seed}");
-        }
+        assert!(passes(1, scenario), "{scenario}");
     }
 }

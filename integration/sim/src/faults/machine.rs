@@ -130,13 +130,9 @@ impl SimMachineFault {
                 world.conditions.stall_disk(self.node, 0);
                 world.conditions.take_faulty_flush(self.node)
             }
-            SimFaultKind::FullDisk => {
+            SimFaultKind::FullDisk | SimFaultKind::FailingDisk => {
                 world.nodes[at].set_disk_fault(None);
                 world.conditions.take_faulty_flush(self.node)
-            }
-            SimFaultKind::FailingDisk => {
-                world.nodes[at].set_disk_fault(None);
-                world.nodes[at].live().is_none_or(|live| live.map.fault().borrow().is_some())
             }
             SimFaultKind::PowerOff => !world.nodes[at].is_up(),
             _ => world.net.link_faults(|faults| faults.filter.take()).is_some_and(|f| f.took_effect),

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DISK_BYTES: u64 = 1 << 30;
-/// A full disk is reported after this time.
-const FULL_AFTER_MS: u64 = 3_000;
+/// A full or failing disk is reported after this time.
+const REPORTED_AFTER_MS: u64 = 3_000;
 
 /// The instances of all nodes, as their gates reach them.
 #[derive(Clone, Default)]
@@ -84,14 +84,16 @@ impl ReplicaHost for SimHost {
     }
 
     fn disks(&self) -> Vec<DiskReport> {
-        let since = match self.context.conditions.fault_of(self.context.node) {
-            Some((DiskFault::Full, since)) => since,
-            Some((DiskFault::Failing, _)) | None => u64::MAX,
+        let fault = self.context.conditions.fault_of(self.context.node);
+        // The daemon needs several samples to report a bad disk.
+        let reported = fault.filter(|(_, since)| trace::now_ms() - since >= REPORTED_AFTER_MS);
+        let (state, free_bytes) = match reported {
+            Some((DiskFault::Full, _)) => (DiskState::Full, 0),
+            Some((fault @ DiskFault::Failing, _)) => {
+                (DiskState::Failing(fault.error().to_string()), DISK_BYTES / 2)
+            }
+            None => (DiskState::Healthy, DISK_BYTES / 2),
         };
-        // The daemon needs several samples to report a full disk.
-        let is_full = trace::now_ms().saturating_sub(since) >= FULL_AFTER_MS;
-        let (state, free_bytes) =
-            if is_full { (DiskState::Full, 0) } else { (DiskState::Healthy, DISK_BYTES / 2) };
         let directory = format!("/sim/{}", self.context.node);
         vec![DiskReport {
             directory,

@@ -293,11 +293,6 @@ impl SimServer {
         state.names.k >= 1 && met.len() >= state.names.k
     }
 
-    /// Each standby's reported flush position.
-    pub fn flushes(&self) -> BTreeMap<ReplicaId, Lsn> {
-        self.state().senders.values().map(|s| (s.replica, s.flush)).collect()
-    }
-
     /// Whether every connected standby has flushed `lsn`. A fast shutdown waits for this.
     pub fn all_have(&self, lsn: Lsn) -> bool {
         self.state().senders.values().all(|s| s.flush >= lsn)
