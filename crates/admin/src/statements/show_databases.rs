@@ -3,9 +3,12 @@
 use super::StatementSpec;
 use crate::result::{Column, ResultRow, ResultValue, boolean, int, text};
 use crate::statement::StatementContext;
+use crate::verdicts::is_out_of_sight;
 use quorate_fleet::Layout;
-use quorate_model::{Database, GateReport, PartitionMap, ReplicaId, ReplicaReport, SqlError, postgres};
-use std::collections::BTreeMap;
+use quorate_model::{
+    Database, GateReport, NodeId, PartitionMap, ReplicaId, ReplicaReport, SqlError, postgres,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const SPEC: StatementSpec =
     show!("DATABASES", VIEWER, COLUMNS, show_databases, "lists the databases with their state and options");
@@ -21,7 +24,10 @@ const COLUMNS: &[Column] = &[
     text("primary", "The primary's node. NULL during an election."),
     text("secondaries", "The nodes of the other voting replicas, comma-separated."),
     int("k", "Secondaries that must acknowledge a commit."),
-    boolean("open", "Whether the primary accepts sessions."),
+    boolean(
+        "open",
+        "Whether the primary accepts sessions. The map decides if a broken link hides the primary.",
+    ),
     int("sessions", "Sessions at the primary. NULL without its report."),
     int(
         "size_bytes",
@@ -36,16 +42,23 @@ const COLUMNS: &[Column] = &[
     text("collations", "The collation library versions recorded for the database."),
     text(
         "warning",
-        "A lost replica that has no place, an untested major, or replicas on nodes with other collations. Otherwise NULL.",
+        "Replicas that a broken link hides, a lost replica that has no place, an untested major, or replicas on nodes with other collations. Otherwise NULL.",
     ),
     text("kept_awake_by", "What prevents a sleep that is due. Otherwise NULL."),
 ];
 
 async fn show_databases(session: &StatementContext) -> Result<Vec<ResultRow>, SqlError> {
-    let map = session.fresh_map().await;
+    let is_current = session.catch_up_or_warn().await;
+    let map = session.context.map();
     let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
+    let verdicts = session.context.verdicts();
+    let mut hidden = BTreeSet::from_iter(map.nodes.keys().copied());
+    hidden.retain(|node| is_out_of_sight(&verdicts, session.context.node(), *node));
+    for report in &reports {
+        hidden.remove(&report.node);
+    }
     let reports = reports.iter().map(|report| (report.replica, report)).collect();
-    Ok(map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect())
+    Ok(map.databases.values().map(|d| row(&map, d, &reports, &layout, &hidden, is_current)).collect())
 }
 
 fn row(
@@ -53,11 +66,17 @@ fn row(
     database: &Database,
     reports: &BTreeMap<ReplicaId, &ReplicaReport>,
     layout: &Layout<'_>,
+    hidden: &BTreeSet<NodeId>,
+    is_map_current: bool,
 ) -> ResultRow {
     let name_of = |replica| database.node_of(replica).map(|n| map.name_of(n));
     let primary = database.designated_primary();
     let report = primary.and_then(|p| reports.get(&p));
-    let open = report.is_some_and(|r| is_open(database, r.gate));
+    let open = if database.primary_node().is_some_and(|node| hidden.contains(&node)) {
+        is_map_current && database.is_settled() && map.availability.ongoing(database.id).is_none()
+    } else {
+        report.is_some_and(|r| is_open(database, r.gate))
+    };
     let secondaries: Vec<String> = database
         .copies()
         .filter(|r| database.counts_copy(*r) && Some(*r) != primary)
@@ -81,13 +100,24 @@ fn row(
         u32::from(database.options.pool_size).into(),
         map.database_major(database.id).into(),
         map.database_collations(database.id).into(),
-        warning(map, database, layout).into(),
+        warning(map, database, layout, hidden).into(),
         report.and_then(|r| r.details.kept_awake_by.clone()).into(),
     ]
 }
 
-fn warning(map: &PartitionMap, database: &Database, layout: &Layout<'_>) -> Option<String> {
-    let mut warnings = Vec::from_iter(layout.lack_of_place(database));
+fn warning(
+    map: &PartitionMap,
+    database: &Database,
+    layout: &Layout<'_>,
+    hidden: &BTreeSet<NodeId>,
+) -> Option<String> {
+    let unseen = database.replicas.values().filter(|replica| hidden.contains(&replica.node));
+    let unseen = Vec::from_iter(unseen.map(|replica| map.name_of(replica.node)));
+    let mut warnings = if unseen.is_empty() {
+        Vec::from_iter(layout.lack_of_place(database))
+    } else {
+        vec![format!("the node that was asked has no working link to {}", unseen.join(", "))]
+    };
     warnings
         .extend(database.current.is_single().then(|| quorate_model::configuration::SINGLE_COPY.to_owned()));
     warnings.extend(map.database_major(database.id).and_then(postgres::untested));

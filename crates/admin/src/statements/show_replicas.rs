@@ -3,6 +3,7 @@
 use super::StatementSpec;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
+use crate::verdicts::is_out_of_sight;
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
 use std::collections::BTreeMap;
 
@@ -44,12 +45,15 @@ async fn show_replicas(session: &StatementContext) -> Result<Vec<ResultRow>, Sql
     let map = session.fresh_map().await;
     let nodes = session.context.reports_by_node().await;
     let reports = BTreeMap::from_iter(nodes.values().flatten().map(|report| (report.replica, report)));
+    let verdicts = session.context.verdicts();
     Ok(map
         .databases
         .values()
         .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
         .map(|(d, id, replica)| {
-            row(&map, d, id, replica, reports.get(&id).copied(), nodes.contains_key(&replica.node))
+            let node_answers = nodes.contains_key(&replica.node);
+            let is_hidden = !node_answers && is_out_of_sight(&verdicts, session.context.node(), replica.node);
+            row(&map, d, id, replica, reports.get(&id).copied(), node_answers, is_hidden)
         })
         .collect())
 }
@@ -80,7 +84,7 @@ fn state(replica: &Replica, report: Option<&ReplicaReport>) -> &'static str {
 }
 
 /// Explains any state other than running.
-fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>) -> Option<&'a str> {
+fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>, is_hidden: bool) -> Option<&'a str> {
     match (report, replica.state) {
         (_, ReplicaState::Quarantined) => {
             Some("it was given up by FORCE RECOVER; DROP REPLICA deletes what it holds")
@@ -89,6 +93,7 @@ fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>) -> Option<&'
             Some("it was rewound, and gets again what it had")
         }
         (Some(report), _) => report.run.reason(),
+        (None, _) if is_hidden => Some("the node that was asked has no working link to it; ask another node"),
         (None, _) => Some("its node does not answer"),
     }
 }
@@ -100,6 +105,7 @@ fn row(
     replica: &Replica,
     report: Option<&ReplicaReport>,
     node_answers: bool,
+    is_hidden: bool,
 ) -> ResultRow {
     let is_asleep = database.is_asleep() && report.is_none() && node_answers && !database.is_quarantined(id);
     let replay = report.map(|r| &r.details).filter(|details| details.replay_lsn.is_some());
@@ -116,7 +122,7 @@ fn row(
         report.and_then(|r| r.pid).into(),
         report.map(|r| r.data_directory.as_str()).into(),
         report.map(|r| r.socket.as_str()).into(),
-        reason(replica, report)
+        reason(replica, report, is_hidden)
             .filter(|_| !is_asleep)
             .map(str::to_owned)
             .or_else(|| Some(format!("to be rebuilt: {}", map.damage(database, id)?.reason)))

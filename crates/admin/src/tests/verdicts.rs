@@ -91,6 +91,12 @@ async fn a_primary_behind_a_cut_is_neither_closed_nor_down() {
         status(&client).await.0,
         ["cluster asked_node_faulty", "n2 link_broken", "s.app primary_unseen"]
     );
+    port.cluster.reports.lock().remove(0);
+    let database = client.query_one("SHOW DATABASES", &[]).await.unwrap();
+    assert!(database.get::<_, bool>("open"));
+    assert!(database.get::<_, &str>("warning").contains("no working link to n1"));
+    let replicas = client.query("SHOW REPLICAS", &[]).await.unwrap();
+    assert!(replicas[0].get::<_, &str>("reason").contains("ask another node"));
 }
 
 #[tokio::test]
