@@ -1,5 +1,5 @@
 //! Checks before a join that the peer ports pass TCP and UDP in both directions, with every node that runs. Blocked UDP
-//! would otherwise show only later, as nodes that suspect each other.
+//! would otherwise show only later, as nodes that suspect each other, and a wrong MTU as a node that fails its verdict.
 
 use super::applicant::{JoinError, JoiningMachine, most_telling};
 use super::output::say;
@@ -10,10 +10,11 @@ use quorate_config::Config;
 use quorate_node::address;
 use quorate_node::enrolment::wire::{CheckJoinPorts, MemberOutline};
 use quorate_ring::port_check;
+use quorate_transport::PROBE_BYTES;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -23,12 +24,16 @@ const CHECKS_AT_ONCE: usize = 16;
 const DATAGRAM_PAUSE: Duration = Duration::from_millis(50);
 /// For what a node has sent before its response.
 const ARRIVAL_LIMIT: Duration = Duration::from_secs(1);
+/// The node keeps its end open for longer.
+const ECHO_LIMIT: Duration = Duration::from_secs(3);
 const MAX_ARRIVALS: usize = 65_536;
 const MAX_CONNECTIONS: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Protocol {
     Tcp,
+    /// The connection has passed only small packets.
+    SmallTcp,
     Udp,
 }
 
@@ -67,9 +72,14 @@ async fn receive(tcp: TcpListener, udp: UdpSocket, arrivals: &watch::Sender<Arri
             Some(read) = connections.join_next() => read.ok().flatten(),
             accepted = tcp.accept(), if connections.len() < MAX_CONNECTIONS => {
                 connections.spawn(async move {
+                    let (mut stream, _) = accepted.ok()?;
                     let mut bytes = vec![0; length];
-                    timeout(ARRIVAL_LIMIT, accepted.ok()?.0.read_exact(&mut bytes)).await.ok()?.ok()?;
-                    Some((Protocol::Tcp, bytes))
+                    timeout(ARRIVAL_LIMIT, stream.read_exact(&mut bytes)).await.ok()?.ok()?;
+                    if port_check::datagram(bytes.last_chunk()?) != bytes {
+                        return None;
+                    }
+                    let passes = passes_full_packets(&mut stream, ECHO_LIMIT).await;
+                    Some((if passes { Protocol::Tcp } else { Protocol::SmallTcp }, bytes))
                 });
                 None
             }
@@ -78,6 +88,16 @@ async fn receive(tcp: TcpListener, udp: UdpSocket, arrivals: &watch::Sender<Arri
             arrivals.send_if_modified(|all| all.len() < MAX_ARRIVALS && all.insert(arrival));
         }
     }
+}
+
+/// Only silence counts as a loss, because a node of release 0.9 closes the connection instead of echoing.
+async fn passes_full_packets(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), limit: Duration) -> bool {
+    let mut padding = vec![0; PROBE_BYTES];
+    let echo = async {
+        stream.write_all(&padding).await?;
+        stream.read_exact(&mut padding).await
+    };
+    timeout(limit, echo).await.is_ok()
 }
 
 /// Returns the line that tells the result.
@@ -124,6 +144,12 @@ async fn check(
         timeout(ARRIVAL_LIMIT, arrivals.wait_for(|all| all.contains(&expected))).await.is_ok()
     };
     if tcp_error.is_some() || !has_arrived(Protocol::Tcp).await {
+        if tcp_error.is_none() && has_arrived(Protocol::SmallTcp).await {
+            bail!(hinted(
+                format!("full-sized packets are lost between {name} and this machine"),
+                "give both an MTU that every switch and router between them carries"
+            ));
+        }
         bail!(hinted(
             format!(
                 "{name} does not reach this machine at {ours} by TCP: {}",
@@ -145,4 +171,19 @@ async fn check(
         ));
     }
     Ok(format!("ports: {name} at {theirs} and this machine at {ours} reach each other by TCP and UDP"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_missing_echo_counts_as_lost_packets() {
+        let (mut ours, mut theirs) = tokio::io::duplex(4 * PROBE_BYTES);
+        assert!(!passes_full_packets(&mut ours, Duration::from_millis(10)).await);
+        theirs.write_all(&[0; PROBE_BYTES]).await.unwrap();
+        assert!(passes_full_packets(&mut ours, ECHO_LIMIT).await);
+        drop(theirs);
+        assert!(passes_full_packets(&mut ours, ECHO_LIMIT).await);
+    }
 }

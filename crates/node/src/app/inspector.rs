@@ -169,10 +169,14 @@ impl Inspector {
 
     async fn probe_links(&self) -> ProbedLinks {
         let peers = self.operator.peers.as_ref();
-        let probes = self
-            .checked_peers()
-            .into_iter()
-            .map(|(node, _)| async move { (node, probe_link(peers, node, CALL_DEADLINE).await.err()) });
+        let probes = self.checked_peers().into_iter().map(|(node, _)| async move {
+            // All nodes dial at once, so a busy machine may miss the first deadline.
+            let mut outcome = probe_link(peers, node, CALL_DEADLINE).await;
+            if outcome.is_err() {
+                outcome = probe_link(peers, node, 2 * CALL_DEADLINE).await;
+            }
+            (node, outcome.err())
+        });
         futures::future::join_all(probes).await.into_iter().collect()
     }
 

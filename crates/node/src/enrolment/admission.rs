@@ -17,17 +17,19 @@ use quorate_ring::Ring;
 use quorate_ring::port_check::{self, PortCheckNonce};
 use quorate_transport::authority::SigningRequest;
 use quorate_transport::certificate::fingerprint;
-use quorate_transport::{CA_FILE, Protocol, Replied};
+use quorate_transport::{CA_FILE, PROBE_BYTES, Protocol, Replied};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 const BARRIER_LIMIT: Duration = Duration::from_secs(3);
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// The joining machine stops waiting for its echo sooner.
+const ECHO_LIMIT: Duration = Duration::from_secs(5);
 /// Datagrams may be lost, so each side sends several.
 const DATAGRAM_ROUNDS: std::ops::RangeInclusive<u32> = 3..=40;
 const DATAGRAM_PAUSE: Duration = Duration::from_millis(50);
@@ -116,7 +118,13 @@ impl Admission {
         let to = address::resolve(address, self.config.listen.peer.ip()).await;
         let by_tcp = async {
             let to = to.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
-            timeout(CONNECT_LIMIT, TcpStream::connect(to)).await??.write_all(&datagram).await
+            let mut stream = timeout(CONNECT_LIMIT, TcpStream::connect(to)).await??;
+            stream.write_all(&datagram).await?;
+            // The machine sends full-sized packets, judges their echo and then closes the connection.
+            let (reader, mut writer) = stream.split();
+            let mut reader = reader.take(2 * PROBE_BYTES as u64);
+            let _ = timeout(ECHO_LIMIT, tokio::io::copy(&mut reader, &mut writer)).await;
+            io::Result::Ok(())
         };
         let by_udp = async {
             for round in 1..=*DATAGRAM_ROUNDS.end() {
