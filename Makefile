@@ -133,12 +133,19 @@ faults: ## N random faults against a real cluster, with a ledger of what clients
 	$(CACHED) debug $(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
+.PHONY: partial-faults
+partial-faults: $(if $(RELEASE),build) ## a report: one of three machines half works, beside Patroni, and all are overloaded, to docs/guarantees.md (RELEASE=1; QUORATE_BIN=FILE: only shown; ARGS=--help)
+	@scripts/setup --no-python --namespaces --bench
+	$(CACHED) debug $(CARGO) build --workspace --bin partial-faults $(if $(RELEASE)$(QUORATE_BIN),,--bin quorate)
+	$(if $(RELEASE),QUORATE_BIN=$(QUORATE)) $(CARGO_TARGET_DIR)/debug/partial-faults --logs $(CARGO_TARGET_DIR)/partial-faults \
+		$(if $(QUORATE_BIN),,--document docs/guarantees.md) $(ARGS)
+
 restores: ## failovers, switchovers and moves under load, then N restores to random seconds, compared with the ledger (MINUTES=10 N=50 SEED=1)
 	@scripts/setup --no-python --backups
 	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
 		QUORATE_TEST_SIZE=full $(CARGO) test -p quorate-integration --test promises -- --nocapture --include-ignored backups::churn
 
-chaos: $(if $(RELEASE),build) ## a report: N random faults against the containers of docker/, and controls (N=52 or MINUTES=30, SEED=7; RELEASE=1: the faults hit the release build; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
+chaos: $(if $(RELEASE),build) ## a report: N random faults against the containers of docker/, and controls (N=58 or MINUTES=30, SEED=7; RELEASE=1: the faults hit the release build; ARGS='--regions 2'; RECORD=1: to integration/benchmarks)
 	@scripts/setup --build-only --containers
 	$(CACHED) debug $(CARGO) build --workspace --bin chaos --bin quorate
 	$(if $(RELEASE),QUORATE_BIN=$(QUORATE)) $(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \

@@ -110,7 +110,7 @@ fn make_file_system(disk: &Path) -> anyhow::Result<()> {
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(disk)).map(drop)
 }
 
-fn run(command: &mut Command) -> anyhow::Result<String> {
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())

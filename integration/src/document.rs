@@ -12,6 +12,16 @@ pub fn write(path: &Path, tables: &str, other_versions: &str, took: Duration) ->
     std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
+/// Replaces what a page has between `<!-- MARKER -->` and the next `<!-- end -->`.
+pub fn replace_section(path: &Path, marker: &str, text: &str) -> anyhow::Result<()> {
+    const END: &str = "<!-- end -->";
+    let page = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+    let start = format!("<!-- {marker} -->");
+    let (before, rest) = page.split_once(&start).with_context(|| format!("the page lacks {start}"))?;
+    let (_, after) = rest.split_once(END).with_context(|| format!("the page lacks {END}"))?;
+    Ok(std::fs::write(path, format!("{before}{start}\n\n{}\n\n{END}{after}", text.trim()))?)
+}
+
 fn machine(other_versions: &str, took: Duration) -> String {
     let version = binaries::postgres("postgres").map(|p| output_of(Command::new(p).arg("--version")));
     format!(

@@ -1,9 +1,10 @@
-//! A test cluster on the loopback interface, made by `quorate init` and `quorate join`.
+//! A test cluster on the loopback interface or in network namespaces, made by `quorate init` and `quorate join`.
 
 use crate::admin::{AdminClient, DatabaseView};
 use crate::cluster::{Cluster, HEAL_LIMIT, START_LIMIT, STOP_LIMIT, spawn};
 use crate::driver::{self, ProgramOutput};
 use crate::harness::{BODY_LIMIT, block_on};
+use crate::namespaces::MachineNetwork;
 use crate::node::Node;
 use crate::{DEMO_DATABASE, binaries, logs, panics, ports, process, scratch, wait};
 use anyhow::{Context, ensure};
@@ -24,6 +25,10 @@ pub struct JoinedCluster {
     pub token: String,
     /// Daemons that start from now on take failpoints.
     pub failpoints: bool,
+    /// A machine without an entry uses the loopback interface.
+    pub(crate) networks: BTreeMap<u16, MachineNetwork>,
+    /// Further variables for a machine's commands.
+    pub(crate) environments: BTreeMap<u16, Vec<(&'static str, PathBuf)>>,
 }
 
 /// Runs `body` against three nodes with the database of the demo. `settings` is what `init --set` takes.
@@ -43,16 +48,7 @@ pub fn with_joined(settings: &str, body: impl AsyncFnOnce(&mut JoinedCluster) ->
 /// When the body fails or takes longer than [`BODY_LIMIT`].
 pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
-        let directory = scratch::create_in(scratch::for_tests())?;
-        let base_port = ports::free_base(MACHINES)?;
-        let mut cluster = JoinedCluster {
-            directory,
-            base_port,
-            daemons: BTreeMap::new(),
-            starts: 0,
-            token: String::new(),
-            failpoints: false,
-        };
+        let mut cluster = JoinedCluster::create_in(scratch::for_tests())?;
         let steps = body(&mut cluster);
         let outcome = tokio::time::timeout(BODY_LIMIT, steps).await.unwrap_or_else(|late| Err(late.into()));
         let directory = cluster.directory.clone();
@@ -68,6 +64,20 @@ pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow:
 }
 
 impl JoinedCluster {
+    /// Makes empty machines in a new directory, which the caller removes.
+    pub(crate) fn create_in(parent: &Path) -> anyhow::Result<JoinedCluster> {
+        Ok(JoinedCluster {
+            base_port: ports::free_base(MACHINES)?,
+            directory: scratch::create_in(parent)?,
+            daemons: BTreeMap::new(),
+            starts: 0,
+            token: String::new(),
+            failpoints: false,
+            networks: BTreeMap::new(),
+            environments: BTreeMap::new(),
+        })
+    }
+
     /// Makes the three nodes of [`with_joined`].
     pub async fn found(&mut self, settings: &str) -> anyhow::Result<()> {
         let made = self
@@ -111,6 +121,10 @@ impl JoinedCluster {
             .env("QUORATE_ADMIN_PASSWORD", "admin");
         command.envs([("QUORATE_DATABASE", DEMO_DATABASE), ("QUORATE_PASSWORD", "demo")]);
         command.envs(self.failpoints.then_some(("FAILPOINTS", "")));
+        command.envs(self.environments.get(&machine).cloned().unwrap_or_default());
+        if let Some(network) = self.networks.get(&machine) {
+            network.namespace.apply_to(&mut command);
+        }
         Ok(command)
     }
 
@@ -122,7 +136,10 @@ impl JoinedCluster {
     /// Runs `init` or `join` with the machine's directories and ports.
     pub async fn enrol(&self, machine: u16, args: &[&str]) -> anyhow::Result<ProgramOutput> {
         let (mut command, home) = (self.command(machine, args)?, self.home(machine));
-        command.args(["--listen", "127.0.0.1", "--advertise", "localhost"]);
+        command.args(match self.networks.get(&machine) {
+            Some(network) => ["--listen", "0.0.0.0", "--advertise", network.address.as_str()],
+            None => ["--listen", "127.0.0.1", "--advertise", "localhost"],
+        });
         command.args(["--base-port", &self.node(machine).client.to_string()]);
         command.arg("--data-dir").arg(home.join("data")).arg("--run-dir").arg(home.join("run"));
         driver::run(command.into(), "", HEAL_LIMIT).await

@@ -1,5 +1,6 @@
 //! Starts and removes the servers that Quorate is compared with.
 
+use crate::namespaces::NetworkNamespace;
 use crate::{binaries, process};
 use anyhow::Context;
 use std::fs::File;
@@ -13,8 +14,22 @@ const KILL_ROUNDS: usize = 10;
 
 /// Starts a server in `directory` and returns its pid. It dies with the calling thread.
 pub fn spawn(program: &Path, args: &[String], directory: &Path, log: &Path) -> anyhow::Result<u32> {
+    spawn_in(None, program, args, directory, log)
+}
+
+/// Like [`spawn`], in a network namespace if one is given.
+pub fn spawn_in(
+    namespace: Option<&NetworkNamespace>,
+    program: &Path,
+    args: &[String],
+    directory: &Path,
+    log: &Path,
+) -> anyhow::Result<u32> {
     let out = File::create(log)?;
     let mut command = Command::new("setpriv");
+    if let Some(namespace) = namespace {
+        namespace.apply_to(&mut command);
+    }
     command.args(["--pdeathsig", "KILL"]);
     if binaries::is_root() {
         command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]);

@@ -1,6 +1,7 @@
 //! Derives the faults of a chaos run from a seed.
 
 use crate::containers::NODES;
+use crate::partial_faults::PartialFault;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -47,6 +48,12 @@ pub enum ChaosKind {
     CutOutbound,
     ClockAhead,
     ClockBehind,
+    /// One of the partial faults of a link.
+    PartialLink,
+    /// The primary's disk hangs, stalls or is full.
+    PartialDisk,
+    /// One of the partial faults of PostgreSQL, on the primary's node.
+    PartialPostgres,
     TwoAtOnce,
     DuringDrain,
     DuringRestore,
@@ -84,6 +91,9 @@ impl ChaosKind {
             ChaosKind::CutOutbound => "cut-outbound",
             ChaosKind::ClockAhead => "clock-ahead",
             ChaosKind::ClockBehind => "clock-behind",
+            ChaosKind::PartialLink => "partial-link",
+            ChaosKind::PartialDisk => "partial-disk",
+            ChaosKind::PartialPostgres => "partial-postgres",
             ChaosKind::TwoAtOnce => "two-at-once",
             ChaosKind::DuringDrain => "during-drain",
             ChaosKind::DuringRestore => "during-restore",
@@ -102,7 +112,8 @@ impl ChaosKind {
             KillPrimary | KillOther | KillAll | PausePrimary | PauseOther | PowerPrimary | PowerOther
             | PowerAll => Some(FaultLayer::Machine),
             RestartPrimary | RestartOther | Recreate | EmptyVolume | TwoAtOnce | DuringDrain
-            | DuringRestore | DuringUpgrade | DuringMajorUpgrade => None,
+            | DuringRestore | DuringUpgrade | DuringMajorUpgrade | PartialLink | PartialDisk
+            | PartialPostgres => None,
         }
     }
 
@@ -148,6 +159,9 @@ impl ChaosFault {
         let (hits_primary, count) = match self.kind {
             KillPrimary | PausePrimary | RestartPrimary | PowerPrimary => (true, 1),
             KillOther | PauseOther | RestartOther | PowerOther => (false, 1),
+            // Another node may have no replica.
+            PartialDisk | PartialPostgres => (true, 1),
+            PartialLink => (self.coin, 1),
             KillAll | PowerAll => (true, NODES.len()),
             Recreate | EmptyVolume | Delay | Loss | CutInbound | CutOutbound | ClockAhead | ClockBehind => {
                 (self.coin, 1)
@@ -166,6 +180,14 @@ impl ChaosFault {
         victims
     }
 
+    /// For a partial kind, the strength chooses among its faults in the catalogue.
+    pub fn partial(&self) -> Option<PartialFault> {
+        let all = PartialFault::all().iter().copied();
+        let faults = Vec::from_iter(all.filter(|fault| kind_of(*fault) == Some(self.kind)));
+        let index = (self.strength as usize).checked_rem(faults.len())?;
+        Some(faults[index])
+    }
+
     /// The fault's measure, such as a delay. It is log-uniform in the range.
     pub fn within(&self, range: RangeInclusive<u32>) -> u32 {
         let share = f64::from(self.strength) / f64::from(FULL_STRENGTH);
@@ -174,6 +196,20 @@ impl ChaosFault {
 
     pub fn millis_within(&self, range: RangeInclusive<u32>) -> Duration {
         Duration::from_millis(self.within(range).into())
+    }
+}
+
+fn kind_of(fault: PartialFault) -> Option<ChaosKind> {
+    use PartialFault::*;
+    match fault {
+        // The containers' network has no jumbo frames, and the other three have kinds of their own.
+        JumboFrames | NoPacketsIn | NoPacketsOut | PacketLoss => None,
+        LargePackets | LargePacketsIn | LargePacketsOut | NoInboundTcp | NoOutboundTcp | NoTcp | NoUdp
+        | ForgottenConnections | CutPair | FlappingLink | SlowLink => Some(ChaosKind::PartialLink),
+        HungDisk | SlowDisk | FullDisk => Some(ChaosKind::PartialDisk),
+        PostmasterSigterm | PostmasterStopped | ReplicationStopped | SharedMemoryDeleted => {
+            Some(ChaosKind::PartialPostgres)
+        }
     }
 }
 
@@ -212,7 +248,10 @@ fn draw(kind: ChaosKind, random: &mut StdRng) -> ChaosFault {
     order.shuffle(random);
     // Log-uniform, because most races are over within a second.
     let hold = Duration::from_secs_f64(log_scale(SHORTEST_HOLD_S, LONGEST_HOLD_S, random.random()));
-    let hinders = matches!(kind, SlowDisk | Delay | Loss | ClockAhead | ClockBehind);
+    let hinders = matches!(
+        kind,
+        SlowDisk | Delay | Loss | ClockAhead | ClockBehind | PartialLink | PartialDisk | PartialPostgres
+    );
     ChaosFault {
         kind,
         hold: if hinders { hold + HINDRANCE } else { hold },

@@ -23,6 +23,7 @@ pub use power::PowerCut;
 pub use recreate::{EMPTY_VOLUME, REPLACE_NODE};
 pub use regions::ComposeRegions;
 
+use crate::partial_faults::FaultSite;
 use crate::{AdminClient, Endpoint, binaries, ports, scratch};
 use anyhow::{Context, anyhow, ensure};
 use engine::{COMMAND_LIMIT, docker};
@@ -91,6 +92,20 @@ impl ComposeCluster {
     pub fn rig(&self) -> anyhow::Result<&ChaosRig> {
         let lacking = "faults of power, disks and clocks, restores and upgrades need docker/chaos.yml";
         self.rig.as_ref().map_err(|why| anyhow!("{lacking}, which is not in use: {why:#}"))
+    }
+
+    pub fn fault_site(
+        &self,
+        victim: &ContainerState,
+        peers: &[ContainerState],
+    ) -> anyhow::Result<FaultSite<'_>> {
+        let rigged = self.rig().and_then(|rig| rig.node(&victim.node)).ok();
+        Ok(FaultSite {
+            victim: namespace::network(victim)?,
+            peers: peers.iter().map(namespace::network).collect::<anyhow::Result<_>>()?,
+            disk: rigged.map(|_| power::volume(victim)).transpose()?,
+            flushes: rigged.map(|node| &node.flushes),
+        })
     }
 
     /// Does what `make up` does after the build, and returns what it prints.

@@ -2,10 +2,8 @@
 
 use super::engine::{self, COMMAND_LIMIT, ContainerState};
 use crate::binaries;
-use anyhow::{anyhow, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use std::fs::File;
-use std::os::fd::AsFd;
+use crate::namespaces::{MachineNetwork, NetworkNamespace};
+use anyhow::ensure;
 use std::path::PathBuf;
 use tokio::process::Command;
 
@@ -36,14 +34,13 @@ pub fn socket<T: Send>(
     container: &ContainerState,
     make: impl FnOnce() -> std::io::Result<T> + Send,
 ) -> anyhow::Result<T> {
-    ensure!(binaries::is_root(), "this needs root; sudo for single commands is not enough");
-    let network = File::open(process(container)?.join("ns/net"))?;
-    let inside = || {
-        move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
-        make()
-    };
-    Ok(std::thread::scope(|threads| threads.spawn(inside).join())
-        .map_err(|_| anyhow!("a thread panicked"))??)
+    network(container)?.namespace.socket(make)
+}
+
+/// Opens the container's network. This needs root.
+pub fn network(container: &ContainerState) -> anyhow::Result<MachineNetwork> {
+    let namespace = NetworkNamespace::of_process(&process(container)?)?;
+    Ok(MachineNetwork { namespace, address: container.address.clone() })
 }
 
 /// With commas between them.

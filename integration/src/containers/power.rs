@@ -59,6 +59,6 @@ impl PowerCut {
     }
 }
 
-fn volume(container: &ContainerState) -> anyhow::Result<PathBuf> {
+pub(super) fn volume(container: &ContainerState) -> anyhow::Result<PathBuf> {
     Ok(namespace::process(container)?.join("root/var/lib/quorate"))
 }

@@ -7,6 +7,7 @@ mod routing;
 
 pub use routing::{POOLED_DATABASE, ProxyProcess};
 
+use crate::namespaces::{MachineNetwork, SwitchedNetwork};
 use crate::process::{self, OsProcess};
 use crate::service::{self, ACCOUNT};
 use crate::sql::{Endpoint, TestSession};
@@ -48,6 +49,20 @@ struct Node {
     rest: u16,
     etcd_client: u16,
     etcd_peer: u16,
+    network: Option<MachineNetwork>,
+}
+
+impl Node {
+    /// Where the other nodes reach this port.
+    fn advertised(&self, port: u16) -> String {
+        let host = self.network.as_ref().map_or("127.0.0.1", |network| network.address.as_str());
+        format!("{host}:{port}")
+    }
+
+    fn listening(&self, port: u16) -> String {
+        let host = if self.network.is_some() { "0.0.0.0" } else { "127.0.0.1" };
+        format!("{host}:{port}")
+    }
 }
 
 pub struct Patroni {
@@ -75,6 +90,15 @@ struct ClusterView {
 impl Patroni {
     /// Every instance gets the PostgreSQL `settings`.
     pub async fn start(times: Times, settings: &[(String, String)]) -> anyhow::Result<Patroni> {
+        Patroni::start_on(None, times, settings).await
+    }
+
+    /// Like [`Patroni::start`], on the three machines of a network if one is given.
+    pub async fn start_on(
+        network: Option<&SwitchedNetwork>,
+        times: Times,
+        settings: &[(String, String)],
+    ) -> anyhow::Result<Patroni> {
         let directory = tempfile::Builder::new().prefix("qpa-").tempdir_in("/tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
         // Ports are laid out as in the demo.
@@ -89,6 +113,7 @@ impl Patroni {
                 rest: base + ports::OFFSETS[1] + i,
                 etcd_client: base + ports::OFFSETS[2] + i,
                 etcd_peer: base + ports::OFFSETS[3] + i,
+                network: network.map(|network| network.machines[usize::from(i)].clone()),
             })
         });
         let nodes = nodes.collect::<anyhow::Result<Vec<Node>>>()?;
@@ -96,6 +121,9 @@ impl Patroni {
             Patroni { directory, nodes, settings: settings.to_vec(), times, routing: None, starts: 0 };
         for i in 0..NODES {
             cluster.prepare(i)?;
+            if let Some(network) = network {
+                network.publish(i, &[cluster.nodes[i].postgres, cluster.nodes[i].rest]).await?;
+            }
         }
         for i in 0..NODES {
             cluster.start_etcd(i)?;
@@ -122,6 +150,11 @@ impl Patroni {
         let mut all = self.nodes.iter().map(|n| n.postgres);
         let first = all.next().unwrap_or_default();
         Endpoint { others: all.collect(), ..Endpoint::new(first, "demo", "demo", "app") }
+    }
+
+    /// The benchmark's database on each node, with the port of that node's REST API.
+    pub fn members(&self) -> Vec<(Endpoint, u16)> {
+        self.nodes.iter().map(|n| (Endpoint::new(n.postgres, "demo", "demo", "app"), n.rest)).collect()
     }
 
     /// Endpoints that each try a different host first.
@@ -159,7 +192,7 @@ impl Patroni {
         .await
     }
 
-    fn index(&self, name: &str) -> anyhow::Result<usize> {
+    pub fn index(&self, name: &str) -> anyhow::Result<usize> {
         self.nodes.iter().position(|n| n.name == name).with_context(|| format!("no node is named {name}"))
     }
 
@@ -258,15 +291,14 @@ impl Patroni {
         // Patroni needs the real bin directory; a directory of symlinks may be incomplete.
         let bin = std::fs::canonicalize(binaries::postgres("postgres")?)?;
         let bin = bin.parent().context("postgres lies in a directory")?;
-        let etcd: Vec<String> = self.nodes.iter().map(|n| format!("127.0.0.1:{}", n.etcd_client)).collect();
+        let etcd: Vec<String> = self.nodes.iter().map(|n| n.advertised(n.etcd_client)).collect();
         let parameters: serde_json::Map<String, serde_json::Value> =
             self.settings.iter().map(|(name, value)| (name.clone(), value.clone().into())).collect();
         let login = |user: &str| serde_json::json!({ "username": user, "password": "demo" });
-        let (rest, postgres) = (format!("127.0.0.1:{}", node.rest), format!("127.0.0.1:{}", node.postgres));
         Ok(serde_json::json!({
             "scope": SCOPE,
             "name": node.name,
-            "restapi": { "listen": rest, "connect_address": rest },
+            "restapi": { "listen": node.listening(node.rest), "connect_address": node.advertised(node.rest) },
             "etcd3": { "hosts": etcd },
             "bootstrap": {
                 "dcs": {
@@ -280,8 +312,8 @@ impl Patroni {
                 "initdb": [{ "encoding": "UTF8" }, { "locale": "C" }, "data-checksums"],
             },
             "postgresql": {
-                "listen": postgres,
-                "connect_address": postgres,
+                "listen": node.listening(node.postgres),
+                "connect_address": node.advertised(node.postgres),
                 "data_dir": node.directory.join("data"),
                 "bin_dir": bin,
                 "pgpass": node.directory.join("pgpass"),
@@ -297,6 +329,7 @@ impl Patroni {
                     "local all all trust",
                     "host all all 127.0.0.1/32 scram-sha-256",
                     "host replication replicator 127.0.0.1/32 scram-sha-256",
+                    "host all,replication all 10.0.0.0/24 scram-sha-256",
                 ],
             },
         }))
@@ -305,9 +338,9 @@ impl Patroni {
     fn start_etcd(&mut self, i: usize) -> anyhow::Result<()> {
         let node = &self.nodes[i];
         let members: Vec<String> =
-            self.nodes.iter().map(|n| format!("{}=http://127.0.0.1:{}", n.name, n.etcd_peer)).collect();
-        let client = format!("http://127.0.0.1:{}", node.etcd_client);
-        let peer = format!("http://127.0.0.1:{}", node.etcd_peer);
+            self.nodes.iter().map(|n| format!("{}=http://{}", n.name, n.advertised(n.etcd_peer))).collect();
+        let client = format!("http://{}", node.advertised(node.etcd_client));
+        let peer = format!("http://{}", node.advertised(node.etcd_peer));
         let mut args = vec!["--name".to_owned(), node.name.clone(), "--data-dir".to_owned()];
         args.push(node.directory.join("etcd").display().to_string());
         for (name, value) in [
@@ -331,7 +364,8 @@ impl Patroni {
         self.starts += 1;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let log = self.directory.join(format!("{}-{name}-{}.log", self.nodes[i].name, self.starts));
-        service::spawn(program, args, &self.nodes[i].directory, &log).map(drop)
+        let namespace = self.nodes[i].network.as_ref().map(|network| &network.namespace);
+        service::spawn_in(namespace, program, args, &self.nodes[i].directory, &log).map(drop)
     }
 
     pub fn show_logs(&self) {

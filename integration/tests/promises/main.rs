@@ -40,6 +40,7 @@ mod ordinary_user;
 mod outcomes;
 mod panics;
 mod parameters;
+mod partial_faults;
 mod patience;
 mod pause_node;
 mod reach;

@@ -6,6 +6,7 @@ use crate::containers::engine::{self, docker};
 use crate::containers::{
     ComposeCluster, ContainerState, HEAL_LIMIT, NetworkCut, NetworkDelay, PacketLoss, PowerCut, WallClock,
 };
+use crate::partial_faults::ActivePartialFault;
 use crate::slow_flushes::SlowFlushes;
 use crate::wait;
 use anyhow::{Context, bail, ensure};
@@ -41,6 +42,7 @@ enum FaultUndo<'a> {
     /// With their former count of slow flushes.
     Disks(Vec<&'a SlowFlushes>, u64),
     Clock(&'a WallClock),
+    Partial(ActivePartialFault<'a>),
 }
 
 impl<'a> ActiveFault<'a> {
@@ -118,6 +120,19 @@ impl<'a> ActiveFault<'a> {
                 clocks::verify(cluster, target, seconds).await?;
                 (since, format!("stepped the clock of {names} by {seconds:+} s"), FaultUndo::Clock(clock))
             }
+            PartialLink | PartialDisk | PartialPostgres => {
+                let partial = fault.partial().context("no partial fault")?;
+                let mut peers = others.clone();
+                peers.sort_by_key(|peer| fault.order.iter().position(|node| *node == peer.node));
+                let site = cluster.fault_site(target, &peers)?;
+                let injected =
+                    ActivePartialFault::begin(partial, &site).await.with_context(|| partial.name())?;
+                (
+                    Instant::now(),
+                    format!("struck {names} with {}", partial.name()),
+                    FaultUndo::Partial(injected),
+                )
+            }
             other => bail!("{} is not a fault that lasts", other.name()),
         };
         Ok(ActiveFault { since, told, cluster, targets, undo })
@@ -146,6 +161,7 @@ impl<'a> ActiveFault<'a> {
                 return Ok(format!("{told}, {} flushes", slow_flushes(&disks)? - before));
             }
             FaultUndo::Clock(clock) => clock.set_offset(0)?,
+            FaultUndo::Partial(injected) => return Ok(format!("{told}, {}", injected.end()?)),
         }
         Ok(told)
     }
