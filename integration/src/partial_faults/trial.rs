@@ -13,8 +13,6 @@ use clap::ValueEnum;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// A daemon judges no peer in its first seconds, so the cluster runs for this long before the fault.
-const SETTLING: Duration = Duration::from_secs(5);
 /// A flapping link goes down four times in this time.
 const FLAPPING_WATCH: Duration = Duration::from_secs(22);
 /// These rows have 8 MB. Small commits alone would only be slower on a slow link.
@@ -113,10 +111,8 @@ async fn measure(
     target: TrialTarget,
     times: WatchTimes,
 ) -> anyhow::Result<TrialResult> {
-    let settled = tokio::time::Instant::now() + SETTLING;
     let (leader, primary) = arrange(cluster, target).await?;
     let (ledger, meter) = cluster.begin_clients().await?;
-    tokio::time::sleep_until(settled).await;
     ensure!(cluster.roles().await? == (leader, primary), "the leader or the primary moved before the fault");
     let follower = other_than(leader, primary)?;
     // A cut pair always includes the primary's node.
