@@ -285,6 +285,11 @@ impl Agent {
         self.0.host.flush_wait()
     }
 
+    /// Has a flush timed on each data disk at its next sample.
+    pub fn probe_disks(&self) {
+        self.0.host.probe_disks();
+    }
+
     /// The disks as reported to other nodes. One that cannot store the map counts as failing, so nothing new
     /// is placed there.
     pub fn disks(&self) -> Vec<DiskReport> {

@@ -28,6 +28,11 @@ pub struct ReplicaPulse {
 }
 
 impl Agent {
+    /// Whether a primary on this node has WAL that has waited for a quorum since an earlier sample.
+    pub fn has_waiting_commits(&self) -> bool {
+        self.replicas().iter().any(|replica| replica.progress_reading().quorum_wait_ms > 0)
+    }
+
     /// Of each database's newest replica on this node.
     pub fn pulses(&self) -> BTreeMap<DatabaseId, ReplicaPulse> {
         let is_disk_unwritable = replica_disk(&self.0.host.disks()).is_some_and(|d| d.state.is_unwritable());

@@ -12,6 +12,8 @@ const CUT_AFTER_MS: u64 = 2_500;
 pub(super) const ONE_WAY_CUT_AFTER_MS: u64 = 5_000;
 /// One slow flush is reported for a shorter time.
 const SLOW_DISK_AFTER_MS: u64 = 1_500;
+/// One flush of this length is enough.
+const HUNG_FLUSH_MS: u64 = 2_500;
 /// The other nodes' flushes must be this many times faster.
 const SLOW_DISK_FACTOR: u64 = 10;
 /// The map elects a leader in less time.
@@ -79,7 +81,8 @@ impl VerdictInput<'_> {
 
     fn disk_fault(&self, node: NodeId) -> Option<NodeFault> {
         let own = self.observations.get(&node)?;
-        let is_slow = own.slow_disk_ms >= SLOW_DISK_AFTER_MS
+        let hangs = own.slow_disk_ms > 0 && own.peak_flush_ms >= HUNG_FLUSH_MS + self.patience_ms;
+        let is_slow = (hangs || own.slow_disk_ms >= SLOW_DISK_AFTER_MS)
             && self.most(|other| other.peak_flush_ms < own.peak_flush_ms / SLOW_DISK_FACTOR);
         is_slow.then_some(NodeFault::Disk)
     }

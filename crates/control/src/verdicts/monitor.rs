@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub(super) const TICK_MS: u64 = 250;
 /// Delays and flushes are remembered for this many ticks.
 const PEAK_TICKS: usize = 40;
+const NOTABLE_FLUSH_MS: u64 = 200;
 const SLOW_FLUSH_MS: u64 = 2_000;
+const PROBES_PER_TURN: u64 = 4;
 const OBSERVATION_LIFE_MS: u64 = 3_000;
 /// A suspect of the ring is absent if nobody has heard it for this long. News that a third node relays is younger,
 /// and a link takes longer to count as broken.
@@ -29,6 +31,7 @@ const DOUBT_MS: u64 = 5_000;
 pub(super) struct OwnSample {
     pub delay_ms: u64,
     pub flush_ms: u64,
+    pub has_waiting_commits: bool,
     pub map_index: Option<u64>,
     pub leader: Option<NodeId>,
 }
@@ -103,19 +106,36 @@ impl VerdictMonitor {
         }
     }
 
-    /// While all is well, every second probe is padded, and the peers take turns at a new connection.
+    /// Traffic between zones is paid for. So while all is well, the peers take turns at a padded probe and at a new
+    /// connection.
     pub fn begin_probe(&mut self, to: NodeId, now_ms: u64) -> ProbePlan {
+        let me = self.own.node;
         let is_urgent = self.has_new_failure(to, now_ms);
-        let turn = 2 * self.probed.len() as u64;
-        let position = 2 * self.probed.range(..to).count() as u64;
+        let is_quiet = self.is_quiet(now_ms);
+        let round = PROBES_PER_TURN * self.probed.len() as u64;
+        // Each node begins with its successor, so that the probes of one peer are spread over the round.
+        let earlier = self.probed.keys().filter(|node| (**node < me, **node) < (to < me, to)).count();
+        let turn = PROBES_PER_TURN * earlier as u64;
         let Some(peer) = self.probed.get_mut(&to) else { return ProbePlan::default() };
+        let step = peer.probes % round;
         peer.probes += 1;
         peer.link.begin_probe();
+        let has_failed = peer.link.has_failed();
         ProbePlan {
-            is_padded: is_urgent || peer.link.has_slow_probes() || peer.probes % 2 == 1,
-            tries_new_connection: is_urgent || peer.link.has_failed() || peer.probes % turn == position,
+            is_padded: !is_quiet || has_failed || peer.link.has_slow_probes() || step == turn,
+            tries_new_connection: is_urgent || has_failed || step == turn + PROBES_PER_TURN / 2,
             extra_ms: self.patience_ms + peer.link.allowance_ms,
         }
+    }
+
+    pub fn has_waiting_commits(&self) -> bool {
+        self.samples.front().is_some_and(|sample| sample.has_waiting_commits)
+    }
+
+    /// Whether this node should time a flush now. An old timing would get one node blamed for a stall of all disks.
+    pub fn needs_flush_timing(&self, now_ms: u64) -> bool {
+        let limit_ms = NOTABLE_FLUSH_MS.max(self.own.peak_flush_ms);
+        self.recent(now_ms).any(|seen| seen.peak_flush_ms > limit_ms)
     }
 
     pub fn end_probe(&mut self, to: NodeId, outcome: ProbeOutcome) {
@@ -226,6 +246,12 @@ impl VerdictMonitor {
         }
     }
 
+    /// Whether no commit waits here, and every link that this node hears of works.
+    fn is_quiet(&self, now_ms: u64) -> bool {
+        let mut links = self.recent(now_ms).flat_map(|seen| seen.links.values());
+        !self.has_waiting_commits() && links.all(|state| *state == LinkState::Works)
+    }
+
     /// Whether a link from this node or to `peer` has begun to fail. The link between them then tells who is faulty.
     fn has_new_failure(&self, peer: NodeId, now_ms: u64) -> bool {
         let limit_ms = ONE_WAY_CUT_AFTER_MS + self.patience_ms;
@@ -280,8 +306,12 @@ impl VerdictMonitor {
         // A leader that cannot reach this node may itself be the faulty one.
         let is_unreached = self.recent(now_ms).any(|seen| seen.faulty_links().any(|peer| peer == me));
         let is_map_stale = stands_still && is_behind && !is_unreached;
+        let mut delays = Vec::from_iter(self.samples.iter().map(|sample| sample.delay_ms));
+        delays.sort_unstable();
+        // One pause is no overload, so the longest delay does not count.
+        delays.pop();
         let own = &mut self.own;
-        own.peak_delay_ms = self.samples.iter().map(|sample| sample.delay_ms).max().unwrap_or(0);
+        own.peak_delay_ms = delays.pop().unwrap_or(0);
         own.peak_flush_ms = self.samples.iter().map(|sample| sample.flush_ms).max().unwrap_or(0);
         own.slow_disk_ms = if is_disk_slow { own.slow_disk_ms + TICK_MS } else { 0 };
         own.stale_map_ms = if is_map_stale { own.stale_map_ms + TICK_MS } else { 0 };

@@ -27,7 +27,7 @@ pub(super) struct Observation {
     pub age_ms: u64,
     /// Nodes that are absent, starting or stopping are left out.
     pub links: BTreeMap<NodeId, LinkState>,
-    /// The daemon has recently waited this long for a processor.
+    /// The daemon has recently waited this long for a processor, at least twice.
     pub peak_delay_ms: u64,
     pub peak_flush_ms: u64,
     /// Its flushes have been slow for this long.

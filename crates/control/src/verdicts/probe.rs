@@ -18,6 +18,8 @@ const NEW_CONNECTION_DEADLINE: Duration = Duration::from_secs(1);
 const SMALL_DEADLINE: Duration = Duration::from_millis(250);
 /// A connection for sessions gets longer, because its end aborts their transactions.
 const SESSIONS_DEADLINE: Duration = Duration::from_millis(500);
+/// This is an empty list. Its answer is never padded.
+const NO_NEWS: &[u8] = &[0];
 
 pub(super) struct Prober {
     pub monitor: Mutex<VerdictMonitor>,
@@ -47,7 +49,8 @@ impl Prober {
         let distance = if shared.is_some() { 4 * began.elapsed() } else { Duration::ZERO };
         let deadline = NEW_CONNECTION_DEADLINE + extra.max(distance);
         let dialled = Instant::now();
-        let answer = peers.call_anew(to, Service::Probe, self.message(to, true), deadline).await;
+        let message = self.message(to, plan.is_padded || shared.is_none());
+        let answer = peers.call_anew(to, Service::Probe, message, deadline).await;
         match answer.and_then(|answer| self.read(&answer).map_err(CallError::Refused)) {
             Ok(()) => {
                 self.end(to, shared.unwrap_or(ProbeOutcome::AnsweredAnew));
@@ -71,13 +74,15 @@ impl Prober {
         is_padded: bool,
         deadline: Duration,
     ) -> Option<ProbeOutcome> {
-        let took_ms = match self.timed_call(peers, to, is_padded, deadline).await {
+        let took_ms = match self.timed_call(peers, to, self.message(to, is_padded), deadline).await {
             Ok(took_ms) => took_ms,
             Err(CallError::Refused(_)) => return Some(ProbeOutcome::Refused),
             Err(_) => return None,
         };
-        let small_ms = if is_padded && took_ms > SLOW_PADDING_MS {
-            self.timed_call(peers, to, false, Duration::from_millis(took_ms)).await.unwrap_or(took_ms)
+        let small_ms = if took_ms > SLOW_PADDING_MS {
+            self.timed_call(peers, to, NO_NEWS.into(), Duration::from_millis(took_ms))
+                .await
+                .unwrap_or(took_ms)
         } else {
             took_ms
         };
@@ -86,7 +91,7 @@ impl Prober {
 
     /// The peer may only have paused, so the shared connection gets another chance after a new one has answered.
     async fn replace_if_silent(&self, peers: &dyn PeerNetwork, to: NodeId, extra: Duration) {
-        let again = self.timed_call(peers, to, false, SMALL_DEADLINE + extra).await;
+        let again = self.timed_call(peers, to, NO_NEWS.into(), SMALL_DEADLINE + extra).await;
         if matches!(again, Err(CallError::Timeout(_))) {
             tracing::info!(peer = %to, "only new connections answer, so the open ones are replaced");
             peers.replace_connections(to, SESSIONS_DEADLINE + extra).await;
@@ -97,11 +102,11 @@ impl Prober {
         &self,
         peers: &dyn PeerNetwork,
         to: NodeId,
-        is_padded: bool,
+        message: Bytes,
         deadline: Duration,
     ) -> Result<u64, CallError> {
         let began = Instant::now();
-        let answer = peers.call(to, Service::Probe, self.message(to, is_padded), deadline).await?;
+        let answer = peers.call(to, Service::Probe, message, deadline).await?;
         self.read(&answer).map_err(CallError::Refused)?;
         Ok(began.elapsed().as_millis() as u64)
     }
@@ -130,6 +135,8 @@ impl Handler for Prober {
             return Err(RpcError::new("this node is stopping"));
         }
         self.read(&body)?;
-        Ok(self.message(from, body.len() >= PROBE_BYTES))
+        // If commits wait because large packets are lost, the caller must find that out by its own probe.
+        let is_urgent = body.len() > NO_NEWS.len() && self.monitor.lock().has_waiting_commits();
+        Ok(self.message(from, is_urgent || body.len() >= PROBE_BYTES))
     }
 }

@@ -62,6 +62,7 @@ impl VerdictTask {
         let sample = OwnSample {
             delay_ms: now_ms.saturating_sub(self.due_ms),
             flush_ms: map.flush_wait().max(agent.flush_wait()).as_millis() as u64,
+            has_waiting_commits: agent.has_waiting_commits(),
             map_index: map.applied_index(),
             leader: map.leadership().borrow().leader,
         };
@@ -77,7 +78,11 @@ impl VerdictTask {
         }
         let verdicts = monitor.tick(sample, &|node| ring.is_suspect(node), now_ms);
         let probed = monitor.probed();
+        let needs_flush_timing = monitor.needs_flush_timing(now_ms);
         drop(monitor);
+        if needs_flush_timing {
+            agent.probe_disks();
+        }
         self.probes.sync(probed, |to| probe_task(self.prober.clone(), peers.clone(), *to));
         self.publish(verdicts);
     }

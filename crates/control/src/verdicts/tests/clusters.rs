@@ -172,7 +172,7 @@ async fn every_node_finds_the_faulty_one_and_takes_it_back() {
         (Harm::LargePackets, 3_500, LinkFault::LargePackets),
         (Harm::NewAddress, 3_500, LinkFault::NoAnswer),
         (Harm::NewIncoming, 7_500, LinkFault::NoAnswer),
-        (Harm::OneMegabit, 5_000, LinkFault::Slow),
+        (Harm::OneMegabit, 7_000, LinkFault::Slow),
     ] {
         for size in [3, 5] {
             let (world, _tasks) = World::start(size).await;

@@ -5,9 +5,12 @@ use crate::verdicts::judge::{VerdictInput, judge};
 use crate::verdicts::link::{LinkHistory, ProbeOutcome};
 use crate::verdicts::monitor::{OwnSample, TICK_MS, VerdictMonitor};
 use crate::verdicts::observation::{LinkState, Observation};
+use crate::verdicts::probe::Prober;
 use quorate_model::{LinkFault, NodeFault, NodeId, NodeVerdicts};
+use quorate_transport::{Handler, PROBE_BYTES, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use tokio_util::sync::CancellationToken;
 
 const BROKEN: LinkState = LinkState::Failing { fault: LinkFault::NoAnswer, for_ms: 6_000 };
 
@@ -163,6 +166,59 @@ fn a_node_that_was_paused_blames_nobody() {
     let sample = OwnSample { delay_ms: 30_000, ..OwnSample::default() };
     assert_eq!(monitor.tick(sample, &|_| false, 30_000), NodeVerdicts::new());
     assert_eq!(monitor.news_for(NodeId(2), 30_000)[0].faulty_links().count(), 0);
+}
+
+fn among_sound_nodes(size: u64) -> VerdictMonitor {
+    let mut monitor = VerdictMonitor::new(NodeId(1), 0, 0);
+    monitor.set_members((1..=size).map(NodeId).collect());
+    monitor.hear(observations(size, |_, _| LinkState::Works), 0);
+    monitor
+}
+
+#[test]
+fn full_probes_are_rare_until_commits_wait() {
+    for (size, has_waiting_commits, expected) in [(3, false, 6), (7, false, 6), (3, true, 48)] {
+        let mut monitor = among_sound_nodes(size);
+        monitor.tick(OwnSample { has_waiting_commits, ..OwnSample::default() }, &|_| false, 0);
+        let peers = monitor.probed().repeat(24);
+        let plans = Vec::from_iter(peers.into_iter().map(|peer| monitor.begin_probe(peer, 0)));
+        assert_eq!(plans.iter().filter(|plan| plan.is_padded).count(), expected);
+        assert_eq!(plans.iter().filter(|plan| plan.tries_new_connection).count(), 6);
+    }
+}
+
+#[tokio::test]
+async fn answers_to_news_are_padded_while_commits_wait() {
+    for (has_waiting_commits, nodes, expected) in [(false, 3, false), (true, 3, true), (true, 0, false)] {
+        let mut monitor = among_sound_nodes(3);
+        monitor.tick(OwnSample { has_waiting_commits, ..OwnSample::default() }, &|_| false, 0);
+        let prober = Prober::new(monitor, CancellationToken::new());
+        let news = encode(&observations(nodes, |_, _| LinkState::Works));
+        let answer = Handler::call(&prober, NodeId(2), news).await;
+        assert_eq!(answer.map(|answer| answer.len() >= PROBE_BYTES), Ok(expected));
+    }
+}
+
+#[test]
+fn one_pause_is_no_overload() {
+    let mut monitor = among_sound_nodes(1);
+    let late = OwnSample { delay_ms: 900, ..OwnSample::default() };
+    assert!(!monitor.tick(late, &|_| false, 1_000).is_overloaded);
+    assert!(monitor.tick(late, &|_| false, 2_000).is_overloaded);
+}
+
+#[test]
+fn a_hung_flush_is_a_fault_and_has_the_others_time_theirs() {
+    let mut monitor = among_sound_nodes(3);
+    for (flush_ms, expected) in [(2_250, None), (2_500, Some(NodeFault::Disk))] {
+        let sample = OwnSample { flush_ms, ..OwnSample::default() };
+        assert_eq!(monitor.tick(sample, &|_| false, flush_ms).fault(NodeId(1)), expected);
+    }
+    let mut monitor = among_sound_nodes(3);
+    assert!(!monitor.needs_flush_timing(0));
+    let slow = Observation { node: NodeId(2), sequence: 1, peak_flush_ms: 300, ..Observation::default() };
+    monitor.hear(vec![slow], 0);
+    assert!(monitor.needs_flush_timing(0));
 }
 
 #[test]
