@@ -2,6 +2,7 @@
 
 use quorate_model::{Command, CommandError, CommandResult, PartitionMap};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -23,6 +24,10 @@ pub trait MapAccess: Send + Sync + 'static {
     async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError>;
     /// Whether the node leads the map, by anybody's word but its own.
     async fn is_led_by(&self, node: quorate_model::NodeId) -> bool;
+    /// Whether a majority confirms a leader within this time.
+    async fn has_majority(&self, _deadline: Duration) -> bool {
+        false
+    }
 }
 
 /// The map's Raft leader, as far as this node knows.

@@ -28,6 +28,10 @@ impl MapAccess for MapBridge {
         self.0.is_led_by(node).await
     }
 
+    async fn has_majority(&self, deadline: Duration) -> bool {
+        matches!(tokio::time::timeout(deadline, self.0.read_barrier()).await, Ok(Ok(())))
+    }
+
     async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError> {
         self.0.propose(command).await.map_err(|e| match e {
             MapError::Refused(refusal) => ProposeError::Refused(refusal),

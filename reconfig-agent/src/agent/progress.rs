@@ -1,7 +1,7 @@
 //! Feeds each primary's [`ProgressMeter`], and carries out its checks of tunnels at both ends.
 
 use super::Agent;
-use super::progress_meter::{DueCheck, ProgressMeter, ProgressSample};
+use super::progress_meter::{DueCheck, ProgressMeter, ProgressSample, TunnelCheckOutcome};
 use super::replica::LocalReplica;
 use crate::instance::{Instance, PostmasterState};
 use crate::protocol::CheckStandbyTunnel;
@@ -101,15 +101,12 @@ impl Agent {
     async fn check_tunnel(self, primary: Arc<LocalReplica>, term: Epoch, check: DueCheck) {
         let map = self.map();
         let Some(record) = map.databases.get(&primary.database) else { return };
-        let request = CheckStandbyTunnel { standby: check.standby, term };
-        let received = match record.node_of(check.standby).filter(|_| map.supports(Feature::Verdicts)) {
-            Some(node) => {
-                self.0.peers.ask(node, request, CHECK_DEADLINE + self.patience()).await.ok().flatten()
-            }
-            None => None,
+        let outcome = match record.node_of(check.standby).filter(|_| map.supports(Feature::Verdicts)) {
+            Some(node) => self.send_tunnel_check(node, term, check).await,
+            None => TunnelCheckOutcome::Inconclusive,
         };
         let is_unfed = match &mut *primary.progress.lock() {
-            Some((_, meter)) => meter.checked(check, received, Instant::now()),
+            Some((_, meter)) => meter.checked(check, outcome, Instant::now()),
             None => false,
         };
         if is_unfed
@@ -118,6 +115,19 @@ impl Agent {
             && let Some(instance) = primary.instance.real()
         {
             instance.end_if_walsender_is_stopped();
+        }
+    }
+
+    async fn send_tunnel_check(&self, node: NodeId, term: Epoch, check: DueCheck) -> TunnelCheckOutcome {
+        let request = CheckStandbyTunnel { standby: check.standby, term };
+        let deadline = CHECK_DEADLINE + self.patience();
+        if let Ok(received) = self.0.peers.ask(node, request, deadline).await {
+            return received.map_or(TunnelCheckOutcome::Inconclusive, TunnelCheckOutcome::Ready);
+        }
+        // Without a majority, no coordinator would notice that the standbys are the ones that are away.
+        match check.is_urgent && self.0.map.has_majority(deadline).await {
+            true => TunnelCheckOutcome::Unreachable,
+            false => TunnelCheckOutcome::Inconclusive,
         }
     }
 

@@ -1,8 +1,8 @@
 //! Judges a primary by how long its commits and logins wait. Pure.
 //!
 //! A standby that acknowledges too little is checked: its node reconnects a silent tunnel, and says whether the
-//! standby is ready for more WAL. The primary is to blame only if ready standbys still get none. If they are stopped
-//! or slow, or do not answer, a move would not help.
+//! standby is ready for more WAL. The primary is to blame if ready standbys still get none, or if it cannot reach
+//! them. If they are stopped or slow, a move would not help.
 
 use quorate_model::{Configuration, Lsn, ReplicaId};
 use quorate_tasks::Backoff;
@@ -15,7 +15,7 @@ const STALLED_AFTER: Duration = Duration::from_millis(2_500);
 /// A new tunnel gets this long to work before the next check replaces it.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1_250), Duration::from_secs(8));
 /// This paces the checks of a standby that is not ready or does not answer.
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(8));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(4));
 /// A standby that takes so many bytes a second makes progress, however far a bulk load is ahead.
 const HEALTHY_RATE: u128 = 256 << 10;
 /// After a long outage, a standby need not make up for more than this.
@@ -36,6 +36,7 @@ pub struct ProgressSample<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProgressReading {
     pub quorum_wait_ms: u64,
+    pub commit_pause_ms: u64,
     pub backend_wait_ms: u64,
     pub is_stalled: bool,
 }
@@ -44,7 +45,18 @@ pub struct ProgressReading {
 #[derive(Clone, Copy, Debug)]
 pub struct DueCheck {
     pub standby: ReplicaId,
+    /// Commits have paused for longer than a reconnect takes.
+    pub is_urgent: bool,
     since: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TunnelCheckOutcome {
+    /// The standby waits for WAL, and has received so many bytes.
+    Ready(u64),
+    /// Its node has not answered an urgent check, although a majority works. The coordinator knows if it is down.
+    Unreachable,
+    Inconclusive,
 }
 
 /// What is known of a standby since it last made progress.
@@ -59,11 +71,13 @@ struct StandbyWindow {
     received: Option<(Instant, u64)>,
     /// So many checks in a row found it ready, with too little WAL between them.
     ready_checks: u32,
+    /// So many checks in a row found it unreachable.
+    failed_checks: u32,
 }
 
 impl StandbyWindow {
     fn is_unfed(&self) -> bool {
-        self.ready_checks >= 2
+        self.ready_checks >= 2 || self.failed_checks >= 2
     }
 }
 
@@ -73,6 +87,8 @@ pub struct ProgressMeter {
     patience: Duration,
     /// The ends of WAL that no quorum has, each with the time since which it has waited.
     marks: VecDeque<(Lsn, Instant)>,
+    /// When the quorum last passed one of them.
+    passed_at: Option<Instant>,
     standbys: BTreeMap<ReplicaId, StandbyWindow>,
     was_overdue: bool,
     reading: ProgressReading,
@@ -98,6 +114,7 @@ impl ProgressMeter {
         let reached = configuration.reached_by_quorum(|voter| Some(sample.acknowledged.get(&voter)?.0));
         let on_quorum = if configuration.is_lone() { sample.flushed } else { Lsn(reached.unwrap_or(0)) };
         let replication_wait = self.oldest_wait(sample.flushed, on_quorum, now);
+        let pause = self.passed_at.map_or(replication_wait, |at| replication_wait.min(now - at));
         self.follow_standbys(sample, on_quorum, now);
 
         let mut own_wait = sample.flush_wait.max(sample.backend_wait);
@@ -108,6 +125,7 @@ impl ProgressMeter {
         let is_overdue = excess.is_some_and(|excess| self.reading.is_stalled || !is_excused(excess));
         self.reading = ProgressReading {
             quorum_wait_ms: replication_wait.max(sample.flush_wait).as_millis() as u64,
+            commit_pause_ms: pause.max(sample.flush_wait).as_millis() as u64,
             backend_wait_ms: sample.backend_wait.as_millis() as u64,
             // One sample proves nothing, because the daemon may just have been suspended.
             is_stalled: is_overdue && self.was_overdue,
@@ -116,6 +134,9 @@ impl ProgressMeter {
     }
 
     fn oldest_wait(&mut self, flushed: Lsn, on_quorum: Lsn, now: Instant) -> Duration {
+        if self.marks.front().is_some_and(|(end, _)| *end <= on_quorum) {
+            self.passed_at = Some(now);
+        }
         self.marks.retain(|(end, _)| *end > on_quorum);
         let marked = self.marks.back().map_or(on_quorum, |(end, _)| *end);
         if flushed > marked && self.marks.len() < MAX_MARKS {
@@ -146,6 +167,7 @@ impl ProgressMeter {
                     check_at,
                     received: None,
                     ready_checks: 0,
+                    failed_checks: 0,
                 };
                 self.standbys.insert(*standby, window);
             }
@@ -162,20 +184,24 @@ impl ProgressMeter {
     }
 
     pub fn take_due_checks(&mut self, now: Instant) -> Vec<DueCheck> {
+        let is_urgent =
+            Duration::from_millis(self.reading.commit_pause_ms) >= 2 * CHECK_AFTER + self.patience;
         let mut due = Vec::new();
         for (standby, window) in &mut self.standbys {
             if window.check_at.take_if(|at| *at <= now).is_some() {
-                due.push(DueCheck { standby: *standby, since: window.since });
+                due.push(DueCheck { standby: *standby, is_urgent, since: window.since });
             }
         }
         due
     }
 
-    /// Takes the bytes that the standby has received so far, if it answered and is ready for more. Returns whether
-    /// reconnecting has failed to help it.
-    pub fn checked(&mut self, check: DueCheck, received: Option<u64>, now: Instant) -> bool {
+    /// Returns whether reconnecting has failed to help the standby.
+    pub fn checked(&mut self, check: DueCheck, outcome: TunnelCheckOutcome, now: Instant) -> bool {
         let window = self.standbys.get_mut(&check.standby).filter(|window| window.since == check.since);
         let Some(window) = window else { return false };
+        let received = if let TunnelCheckOutcome::Ready(bytes) = outcome { Some(bytes) } else { None };
+        let has_failed = outcome == TunnelCheckOutcome::Unreachable;
+        window.failed_checks = if has_failed { window.failed_checks.saturating_add(1) } else { 0 };
         window.ready_checks = match (window.received, received) {
             (_, None) => 0,
             // A new stream repeats its first segment, for which no acknowledgement advances.
@@ -200,13 +226,15 @@ fn is_healthy_rate(bytes: u64, within: Duration) -> bool {
 mod tests {
     use super::*;
 
-    /// A primary that has flushed 1 GiB at time zero, with two voters. The functions take milliseconds.
+    /// A primary with two voters. The functions take milliseconds.
     struct Trial {
+        flushed: fn(u64) -> u64,
         acknowledged: fn(u64) -> [u64; 2],
         received: fn(u64) -> Option<u64>,
         flush_wait: fn(u64) -> u64,
         backend_wait: fn(u64) -> u64,
         is_connected: bool,
+        is_reachable: bool,
         is_excused: bool,
         patience: Duration,
     }
@@ -221,11 +249,13 @@ mod tests {
 
     const END: u64 = 1 << 30;
     const BLACK_HOLE: Trial = Trial {
+        flushed: |_| END,
         acknowledged: |_| [0; 2],
         received: |_| Some(0),
         flush_wait: |_| 0,
         backend_wait: |_| 0,
         is_connected: true,
+        is_reachable: true,
         is_excused: false,
         patience: Duration::ZERO,
     };
@@ -241,7 +271,7 @@ mod tests {
             let now = began + Duration::from_millis(ms);
             let sample = ProgressSample {
                 configuration: &configuration,
-                flushed: Lsn(END),
+                flushed: Lsn((trial.flushed)(ms)),
                 acknowledged: voters.into_iter().zip((trial.acknowledged)(ms).map(Lsn)).collect(),
                 disconnected: voters.into_iter().filter(|_| !trial.is_connected).collect(),
                 flush_wait: Duration::from_millis((trial.flush_wait)(ms)),
@@ -249,7 +279,12 @@ mod tests {
             };
             meter.observe(&sample, now, |_| trial.is_excused);
             for check in meter.take_due_checks(now) {
-                meter.checked(check, (trial.received)(ms), now);
+                let found = match (trial.received)(ms) {
+                    Some(bytes) => TunnelCheckOutcome::Ready(bytes),
+                    None if check.is_urgent && !trial.is_reachable => TunnelCheckOutcome::Unreachable,
+                    None => TunnelCheckOutcome::Inconclusive,
+                };
+                meter.checked(check, found, now);
                 outcome.checks.extend((check.standby == voters[1]).then_some(ms));
             }
             outcome.last = meter.reading();
@@ -284,6 +319,24 @@ mod tests {
         let outcome = run(Trial { received: |_| None, ..BLACK_HOLE });
         assert_eq!(outcome.stalled_at, None);
         assert_eq!(outcome.last.quorum_wait_ms, 10_000);
+    }
+
+    #[test]
+    fn a_primary_that_reaches_no_voter_is_stalled() {
+        let cut_off = || Trial { received: |_| None, is_reachable: false, ..BLACK_HOLE };
+        assert_eq!(run(cut_off()).stalled_at, Some(2_750));
+        assert_eq!(run(Trial { acknowledged: |_| [END, 0], ..cut_off() }).stalled_at, None);
+    }
+
+    #[test]
+    fn a_steady_lag_is_no_pause() {
+        let lagging = run(Trial {
+            flushed: |ms| (ms + 3_000) * 2_000,
+            acknowledged: |ms| [ms * 2_000; 2],
+            ..BLACK_HOLE
+        });
+        assert_eq!((lagging.last.quorum_wait_ms, lagging.last.commit_pause_ms), (2_750, 0));
+        assert_eq!(run(BLACK_HOLE).last.commit_pause_ms, 10_000);
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub struct ReplicaPulse {
     pub granted_at: Option<BootTime>,
     /// See [`quorate_model::ReplicaDetails::quorum_wait_ms`].
     pub quorum_wait_ms: u64,
+    /// See [`quorate_model::ReplicaDetails::commit_pause_ms`].
+    pub commit_pause_ms: u64,
     /// See [`quorate_model::ReplicaDetails::backend_wait_ms`].
     pub backend_wait_ms: u64,
 }
@@ -55,6 +57,7 @@ impl Agent {
                 flushed: tunnel.acknowledged,
                 granted_at,
                 quorum_wait_ms: progress.quorum_wait_ms,
+                commit_pause_ms: progress.commit_pause_ms,
                 backend_wait_ms: progress.backend_wait_ms,
             };
             pulses.insert(replica.database, pulse);

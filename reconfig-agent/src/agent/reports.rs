@@ -145,6 +145,7 @@ impl Agent {
         if leads {
             let progress = replica.progress_reading();
             report.details.quorum_wait_ms = progress.quorum_wait_ms;
+            report.details.commit_pause_ms = progress.commit_pause_ms;
             report.details.backend_wait_ms = progress.backend_wait_ms;
             report.details.is_stalled = progress.is_stalled;
             report.details.sleep_offer = self.standing_offer(replica);

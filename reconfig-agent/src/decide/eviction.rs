@@ -10,8 +10,8 @@ use super::order::{Fenced, OrderKind};
 use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::ClusterView;
 use quorate_model::{
-    Database, DatabaseChange, EventKind, NodeVerdicts, PartitionMap, Phase, ReplicaId, ReplicaState,
-    RunState, SettingOwner,
+    Database, DatabaseChange, EventKind, NodeFault, NodeVerdicts, PartitionMap, Phase, ReplicaId,
+    ReplicaState, RunState, SettingOwner,
 };
 use std::collections::BTreeSet;
 
@@ -52,13 +52,18 @@ fn is_on_faulty_node(view: &ClusterView<'_>, database: &Database) -> bool {
     view.node_fault(database, database.current.primary).is_some()
 }
 
+/// An orderly stop needs many flushes, and clients would wait for them all.
+fn is_on_faulty_disk(view: &ClusterView<'_>, database: &Database) -> bool {
+    view.node_fault(database, database.current.primary) == Some(NodeFault::Disk)
+}
+
 /// Whether the primary is stalled, or on a node that fails its verdict.
 pub(super) fn is_primary_troubled(view: &ClusterView<'_>, database: &Database) -> bool {
     is_on_faulty_node(view, database) || reports_stall(view, database)
 }
 
-/// Notes that a stall would not be the primary's fault now. The excuse outlasts its cause, because voters that return
-/// need time to catch up.
+/// Notes that a stall or a late start would not be the primary's fault now. The excuse outlasts its cause, because
+/// voters that return need time to catch up.
 pub(crate) fn note_excuse(view: &ClusterView<'_>, database: &Database, progress: &mut TermProgress) {
     let is_away = |voter: &ReplicaId| {
         is_down(view, database, *voter)
@@ -66,6 +71,9 @@ pub(crate) fn note_excuse(view: &ClusterView<'_>, database: &Database, progress:
     };
     if view.verdicts.is_overloaded || database.current.voters.iter().all(is_away) {
         progress.stall_excused_until_ms = view.now_ms + view.timers.restart_patience;
+    }
+    if view.report(database.current.primary).is_some_and(|report| report.details.is_queued) {
+        progress.primary_queued_ms = view.now_ms;
     }
 }
 
@@ -86,7 +94,7 @@ fn is_able(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> b
 }
 
 /// Whether a promotion of this replica would end soon, and give a sound primary.
-fn can_lead(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub(super) fn can_lead(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     view.replay_lag_ms(replica) <= view.timers.quorum_lost_after && !view.map.is_damaged(database, replica)
 }
 
@@ -173,7 +181,7 @@ pub(super) fn next_step(
         let lacks_backends = details.is_some_and(|details| details.backend_wait_ms > details.quorum_wait_ms);
         return switchover.filter(|_| cause == ElectionCause::Stalled && lacks_backends);
     }
-    if switchover.is_some() && !reports_stall(view, database) {
+    if switchover.is_some() && !reports_stall(view, database) && !is_on_faulty_disk(view, database) {
         return switchover;
     }
     if !is_marked(database, primary) {
@@ -187,9 +195,8 @@ pub(super) fn next_step(
 /// Whether a switchover should go on without the primary's stop, which a broken link or disk may hold up.
 pub(super) fn is_stop_overdue(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
     let limit_ms = view.timers.drain + STOP_LIMIT_MS + view.timers.patience();
-    is_on_faulty_node(view, database)
-        && view.now_ms >= progress.entered_ms + limit_ms
-        && can_others_take_over(view, database, progress)
+    let is_late = is_on_faulty_node(view, database) && view.now_ms >= progress.entered_ms + limit_ms;
+    (is_late || is_on_faulty_disk(view, database)) && can_others_take_over(view, database, progress)
 }
 
 /// Starts an election if a barrier waits only for voters that are out, while a sound replica could vote instead.

@@ -105,7 +105,9 @@ fn choose(view: &ClusterView<'_>, progress: &TermProgress, ballot: &ElectionInpu
     if left_out.is_empty() {
         return election::choose_primary(ballot);
     }
-    if let Some(elected) = election::choose_without(ballot, &left_out) {
+    if let Some(elected) = election::choose_without(ballot, &left_out)
+        && elected.members().any(|replica| eviction::can_lead(view, database, replica))
+    {
         let is_complete = ballot.awaited.is_subset(&left_out);
         return if is_complete { ElectionResult::Elected(elected) } else { ElectionResult::Wait };
     }
@@ -181,7 +183,8 @@ fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> 
 /// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
 ///
 /// That longest wait does not count the time in which a start is queued or advances, except for a secondary that
-/// commits do not need: clients would wait for nothing, and it joins when it runs.
+/// commits do not need: clients would wait for nothing, and it joins when it runs. An incumbent that they do not need
+/// is excused only for its time in the queue, because a crash recovery can take far longer than a promotion.
 pub(super) fn awaited(
     view: &ClusterView<'_>,
     database: &Database,
@@ -217,8 +220,11 @@ pub(super) fn awaited(
             );
             let is_spare = *r != incumbent && !is_leaving_region && others >= database.current.k as usize;
             // A replica that has just started still needs a moment to tell its position.
-            let waited_for_start =
-                if starting && !is_spare { waited.min(view.since_progress([*r])) } else { waited };
+            let since_excuse = match *r == incumbent && !is_needed && !is_leaving_region {
+                true => view.now_ms.saturating_sub(progress.primary_queued_ms),
+                false => view.since_progress([*r]),
+            };
+            let waited_for_start = if starting && !is_spare { waited.min(since_excuse) } else { waited };
             let may_be_slow = *r == incumbent
                 && trigger.is_none_or(|t| !t.switchover)
                 && view.report(*r).is_none_or(|report| report.run.is_responsive());

@@ -2,7 +2,7 @@
 
 use super::view::{ClusterView, ReplicaHealth};
 use super::{allocation, rewind};
-use quorate_model::{Database, ReplicaId, ReplicaState, RunState};
+use quorate_model::{Database, NodeFault, ReplicaId, ReplicaState, RunState};
 
 /// A stored mark counts once this coordinator has itself seen the loss for this fraction of `replace_after`.
 const WITNESSED_DIVISOR: u64 = 5;
@@ -54,7 +54,10 @@ pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, repl
 fn is_worth_keeping(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     if view.is_cut_off(database, replica) {
         // Two replicas at the ends of a cut can commit only with a third.
-        return database.copies > 2 || database.is_following();
+        let has_cut_to = |one, other| matches!(view.node_fault(database, one), Some(NodeFault::Cut { peer }) if database.node_of(other) == Some(peer));
+        let primary = database.current.primary;
+        let reaches_primary = !has_cut_to(replica, primary) && !has_cut_to(primary, replica);
+        return reaches_primary || database.copies > 2 || database.is_following();
     }
     if view.node_fault(database, replica).is_none() || database.copies().count() > database.copies as usize {
         return false;

@@ -5,11 +5,12 @@ use super::loss::{is_down, lost};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
+use super::replay::ReplayFault;
 use super::view::{ClusterView, ReplicaHealth};
 use super::{eviction, membership, operations, ownership, placeholders, repair, sleep};
 use quorate_model::{
-    Configuration, Database, DatabaseChange, EventKind, InstanceRole, NodeFault, Phase, ReplicaId, RunState,
-    SettingOwner,
+    Configuration, Database, DatabaseChange, EventKind, Feature, InstanceRole, NodeFault, Phase, ReplicaId,
+    RunState, SettingOwner,
 };
 use std::collections::BTreeSet;
 
@@ -169,6 +170,16 @@ fn successor_of_impaired(
 
 fn successor_by_reports(view: &ClusterView<'_>, database: &Database) -> Option<(ReplicaId, String)> {
     let Configuration { primary, voters, k } = &database.current;
+    // Beside the previous release, a primary cannot check its tunnels, so only its standbys can tell of a stall.
+    let is_starved = |replica: &ReplicaId| {
+        let run = view.report(*replica).map(|report| &report.run);
+        matches!(run, Some(RunState::Impaired(why)) if why == ReplayFault::NoStream.describe())
+    };
+    let feeds_nobody = voters.iter().all(is_starved) && database.copies().filter(is_starved).count() > 1;
+    if feeds_nobody && !view.map.supports(Feature::Verdicts) {
+        let reason = format!("no secondary gets WAL from {primary}; another copy becomes the primary");
+        return Some((*voters.first()?, reason));
+    }
     // As with a full disk. It stays and serves what it can, unless enough voters remain to commit without it.
     let RunState::Impaired(why) = &view.report(*primary)?.run else { return None };
     let ready = voters.iter().filter(|r| view.is_ready(database, **r)).count();

@@ -114,6 +114,8 @@ pub struct TermProgress {
     pub rests_until_ms: u64,
     /// Until then a stall is put down to absent voters or to overload.
     pub stall_excused_until_ms: u64,
+    /// When the primary's start was last seen in its node's work queue.
+    pub primary_queued_ms: u64,
     pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
     pub failures: BTreeMap<(OrderKind, ReplicaId), FailureCount>,
 }

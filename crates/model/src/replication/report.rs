@@ -87,6 +87,9 @@ pub struct ReplicaDetails {
     /// The age of a primary's oldest WAL that no quorum has.
     #[serde(skip_serializing_if = "is_default")]
     pub quorum_wait_ms: u64,
+    /// How much of that time has passed since waiting WAL last reached a quorum. A steady lag keeps it small.
+    #[serde(skip_serializing_if = "is_default")]
+    pub commit_pause_ms: u64,
     /// A primary's longest current wait for a new backend.
     #[serde(skip_serializing_if = "is_default")]
     pub backend_wait_ms: u64,

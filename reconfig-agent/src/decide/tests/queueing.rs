@@ -101,3 +101,29 @@ fn an_election_waits_for_the_queued_starts_that_it_needs() {
         });
     }
 }
+
+#[test]
+fn a_long_crash_recovery_is_awaited_only_if_commits_need_it() {
+    for (replies, is_queued, is_awaited) in [(2, false, false), (2, true, true), (1, false, true)] {
+        let mut world = World::new(3);
+        let current = world.db().current.clone();
+        world.now += MONTH_MS;
+        world.recovering.insert(current.primary);
+        let mut reports = world.reports();
+        let details = &mut reports.get_mut(&current.primary).unwrap().report.details;
+        details.since_progress_ms = Some(0);
+        details.is_queued = is_queued;
+        let mut progress = TermProgress::new(world.db().epoch.term());
+        progress.trigger =
+            Some(Trigger { restart: true, ..Trigger::new(String::new(), world.me, current.primary) });
+        for voter in current.voters.iter().take(replies) {
+            let position = Some(world.replicas[voter].position);
+            let fenced =
+                Fenced { position, role: InstanceRole::Standby, lease_left_ms: 0, note: String::new() };
+            progress.fences.insert(*voter, fenced);
+        }
+        let view = world.view(&reports);
+        note_excuse(&view, world.db(), &mut progress);
+        assert_eq!(failover::awaited(&view, world.db(), &progress).contains(&current.primary), is_awaited);
+    }
+}

@@ -55,17 +55,20 @@ fn nothing_changes_where_all_are_damaged() {
 
 #[test]
 fn a_primary_that_feeds_no_secondary_is_replaced() {
-    let mut world = World::new(4);
-    world.lose_node(4);
-    world.run_for(11_000);
-    let primary = world.db().current.primary;
-    world.starved.insert(NodeId(2));
-    world.run_until("one has lost its vote", |w| w.db().current.voters.len() == 1);
-    world.starved.insert(NodeId(3));
-    world.stalled = Some(primary);
-    world.run_until("electing", |w| w.db().phase.name() == "electing");
-    world.starved.clear();
-    world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
+    for (version, phase) in [("0.9.0", "switching"), ("0.10.0", "electing")] {
+        let mut world = World::new(4);
+        world.map.nodes.values_mut().for_each(|node| node.version = version.into());
+        world.lose_node(4);
+        world.run_for(11_000);
+        let primary = world.db().current.primary;
+        world.starved.insert(NodeId(2));
+        world.run_until("one has lost its vote", |w| w.db().current.voters.len() == 1);
+        world.starved.insert(NodeId(3));
+        world.stalled = (version == "0.10.0").then_some(primary);
+        world.run_until(phase, |w| w.db().phase.name() == phase);
+        world.starved.clear();
+        world.run_until("replaced", |w| w.is_open() && w.db().current.primary != primary);
+    }
 }
 
 /// Returns three nodes, and a learner that is impaired.

@@ -174,3 +174,39 @@ fn the_downtime_of_the_cluster_replaces_no_replica() {
     let view = ClusterView { unix_ms: 86_400_000, ..world.view(&reports) };
     assert!(!needs_replacement(&view, world.db(), replica_on(&world, 3)));
 }
+
+#[test]
+fn nothing_waits_for_a_primary_on_a_hung_disk() {
+    for is_switching in [false, true] {
+        let mut world = settled(3);
+        if is_switching {
+            let before = world.db().clone();
+            world.apply(&before, DatabaseChange::Switch { coordinator: world.me, to: None });
+        }
+        let primary = world.db().current.primary;
+        world.progress.in_flight.insert((OrderKind::Retire, primary));
+        world.unwritable.insert(NodeId(1));
+        world.verdicts.faults.insert(NodeId(1), NodeFault::Disk);
+        assert_leaves_first_node(&mut world, 500);
+    }
+}
+
+#[test]
+fn a_primary_stays_while_failover_is_suspended_or_the_others_lag() {
+    for is_suspended in [true, false] {
+        let mut world = settled(3);
+        if is_suspended {
+            let settings = [("failover".to_owned(), "suspended".to_owned())].into();
+            world.map.apply(Command::SetClusterSettings(settings)).unwrap();
+        } else {
+            world.lagging = [NodeId(2), NodeId(3)].into();
+        }
+        stall(&mut world);
+        world.verdicts.faults.insert(NodeId(1), NodeFault::Flapping);
+        assert_no_election(&mut world, 10_000);
+        let before = world.db().clone();
+        world.apply(&before, DatabaseChange::Elect { coordinator: world.me });
+        world.run_until("promoting", |w| matches!(w.db().phase, Phase::Promoting { .. }));
+        assert_eq!(world.db().current.primary, before.current.primary);
+    }
+}

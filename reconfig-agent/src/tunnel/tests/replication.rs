@@ -273,3 +273,18 @@ async fn a_standby_asks_in_vain_for_log_that_is_gone() {
     pair.downstream.cut().await;
     assert!(!ledger.is_wal_gone(), "the next primary may have it");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_stream_reconnects_on_its_route() {
+    const WALSENDER: &str = "SELECT max(pid) FROM pg_stat_replication WHERE application_name = 'r2'";
+    let pair = Pair::start().await;
+    pair.wait_for_standby().await;
+    let first = pair.primary.ask(WALSENDER).await;
+    eventually("the standby waits for WAL", async || pair.downstream.awaited_wal().is_some()).await;
+    eventually("the stream is replaced", async || {
+        pair.downstream.reconnect();
+        pair.primary.ask(WALSENDER).await != first
+    })
+    .await;
+    tokio::time::timeout(LONG, pair.commit()).await.unwrap().unwrap();
+}
