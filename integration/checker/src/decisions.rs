@@ -53,7 +53,7 @@ pub const DAEMON: Decisions =
     Decisions { name: "the daemon's decisions", next: decide::next, mutation: Mutation::None };
 
 /// Each mutant must violate an invariant.
-pub const MUTANTS: [Decisions; 27] = [
+pub const MUTANTS: [Decisions; 28] = [
     Decisions { name: "accept F={S1}", next: accept_one_secondary, ..DAEMON },
     Decisions { name: "sync names before Joint", next: names_before_joint, ..DAEMON },
     Decisions { name: "Stable before the barrier", next: stable_before_barrier, ..DAEMON },
@@ -87,6 +87,7 @@ pub const MUTANTS: [Decisions; 27] = [
     Decisions { name: "take a rewound member for whole", next: complete_at_once, ..DAEMON },
     Decisions { name: "never rebuild in place", next: never_drop, ..DAEMON },
     Decisions { name: "cover by a dropped member", next: cover_by_dropped, ..DAEMON },
+    Decisions { name: "ignore a request for a rebuild", next: ignore_requests, ..DAEMON },
     Decisions { name: "leave the primary out without a cover", next: leave_out_uncovered, ..DAEMON },
     Decisions {
         name: "restart a primary behind its open gate",
@@ -245,16 +246,35 @@ fn rewind_when_stable(view: &ClusterView<'_>, database: &Database, progress: &Te
 /// Keeps a replica that cannot follow, although no other node can take a new one.
 fn never_drop(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let mut acts = decide::next(view, database, progress);
-    acts.retain(|act| !matches!(act, Decision::Propose { change: DatabaseChange::DropReplica { .. }, .. }));
+    let frees_node = |change: &DatabaseChange| {
+        matches!(
+            change,
+            DatabaseChange::DropReplica { .. }
+                | DatabaseChange::MarkReplica { state: ReplicaState::Quarantined, .. }
+        )
+    };
+    acts.retain(|act| !matches!(act, Decision::Propose { change, .. } if frees_node(change)));
     acts
 }
 
-/// Counts a dropped member as fenced, since it can acknowledge nothing more.
+/// Goes on waiting for a voter that restarts have not repaired.
+fn ignore_requests(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut reports = view.reports.clone();
+    for latest in reports.values_mut() {
+        latest.report.details.needs_rebuild = false;
+    }
+    let view = ClusterView { reports: &reports, troubles: Default::default(), ..*view };
+    decide::next(&view, database, progress)
+}
+
+/// Counts a member that has left its node as fenced, even without the candidate's reply.
 fn cover_by_dropped(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let mut progress = progress.clone();
+    let mut database = database.clone();
+    database.replicas.retain(|_, replica| replica.state != ReplicaState::Quarantined);
     let dropped = database.members().into_iter().filter(|r| !database.replicas.contains_key(r));
     progress.fences.extend(dropped.map(|r| (r, empty_reply())));
-    decide::next(view, database, &progress)
+    decide::next(view, &database, &progress)
 }
 
 /// Goes on without a stalled primary as soon as one secondary has replied.

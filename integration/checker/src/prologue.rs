@@ -205,8 +205,9 @@ pub fn candidate_loses_its_voter(bounds: &WriteBounds) -> Vec<WriteAction> {
 }
 
 /// Continues [`candidate_loses_its_voter`] until the former primary has made room for a new replica.
-pub fn member_is_dropped(bounds: &WriteBounds) -> Vec<WriteAction> {
-    let is_there = |state: &WritesState| !state.replicas.contains_key(&OLD);
+pub fn member_is_set_aside(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there =
+        |state: &WritesState| state.map.database().is_some_and(|record| record.is_quarantined(OLD));
     extend_until(bounds, candidate_loses_its_voter(bounds), keeps_power_off, is_there)
 }
 
@@ -231,4 +232,8 @@ pub fn successor_is_lost(bounds: &WriteBounds) -> Vec<WriteAction> {
     steps.extend(lose_node_of(NEW));
     let is_there = |state: &WritesState| state.replicas[&OTHER].fencing.leading.is_some();
     extend_until(bounds, steps, keeps_power_off, is_there)
+}
+
+pub fn third_node_is_lost(_bounds: &WriteBounds) -> Vec<WriteAction> {
+    lose_node_of(OTHER).into()
 }

@@ -106,6 +106,7 @@ fn quiet() -> WriteBounds {
         in_place: false,
         gone: None,
         stalls: false,
+        stuck: None,
     }
 }
 
@@ -223,6 +224,16 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
         divergent_voter("a divergent voter with a fault", two_of_three(1 + some)),
         divergent_voter("a dropped voter", rebuilt_in_place(1 + some)),
         begun("a lost successor", begin(without_successor, prologue::successor_is_lost)),
+        begun("a stuck voter", stuck_voter()),
+        without_voter(
+            "a member is reinstated",
+            WriteBounds {
+                gone: None,
+                quorum_lost: true,
+                kinds: [ModelFault::Suspect].into(),
+                ..rebuilt_in_place(1)
+            },
+        ),
         ("a stalled primary", WriteBounds { stalls: true, faults: some, ..quiet() }, Vec::new()),
     ]
 }
@@ -251,6 +262,14 @@ fn two_of_three(more_faults: u8) -> WriteBounds {
 
 fn rebuilt_in_place(more_faults: u8) -> WriteBounds {
     WriteBounds { rewinds: false, built: 1, ..two_of_three(more_faults) }
+}
+
+/// One voter is gone for good, and the other needs a rebuild.
+fn stuck_voter() -> Start {
+    begin(
+        WriteBounds { stuck: Some(ReplicaId(2)), writes: 1, ..rebuilt_in_place(0) },
+        prologue::third_node_is_lost,
+    )
 }
 
 /// Four replicas, one of them a learner, with leases.
@@ -470,9 +489,10 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
             begun(begin(two_of_three(0), prologue::candidate_loses_its_voter), 0)
         }
         "never rebuild in place" => begun(begin(rebuilt_in_place(0), prologue::candidate_loses_its_voter), 1),
+        "ignore a request for a rebuild" => begun(stuck_voter(), 1),
         "cover by a dropped member" => {
             let bounds = WriteBounds { gone: None, built: 0, kinds: suspect.kinds, ..rebuilt_in_place(1) };
-            begun(begin(bounds, prologue::member_is_dropped), 0)
+            begun(begin(bounds, prologue::member_is_set_aside), 0)
         }
         "leave the primary out without a cover" => (WriteBounds { stalls: true, ..quiet() }, Vec::new(), 0),
         "restart a primary behind its open gate" => {

@@ -45,6 +45,7 @@ fn a_failover_that_loses_its_voter_rewinds_the_former_primary() {
     with_cluster(three_nodes(), async |cluster| {
         create_tables(cluster).await?;
         let (former, gone) = lose_the_voter_of_a_failover(cluster).await?;
+        cluster.start_node(&former.node).await?;
         commits_with(cluster, &former, &gone).await
     });
 }
@@ -74,8 +75,13 @@ fn a_rewind_before_the_barrier_survives_its_coordinator() {
         with_cluster(three_nodes(), async |cluster| {
             create_tables(cluster).await?;
             let (former, gone) = lose_the_voter_of_a_failover(cluster).await?;
+            // No election covers without the former primary, which cannot start while this is in its way.
+            let obstacle = former.data_directory.join("recovery.signal");
+            std::fs::create_dir(&obstacle)?;
+            cluster.start_node(&former.node).await?;
             let leader = failpoints::leader_of(&cluster.others(&gone)).await?;
             failpoints::arm(&leader, point).await?;
+            std::fs::remove_dir(&obstacle)?;
             failpoints::wait_dead(cluster, &leader, point).await?;
             cluster.start_node(&leader.name).await?;
             commits_without(cluster, &former, &gone).await.map(drop)
@@ -94,7 +100,7 @@ async fn create_tables(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Leaves a promoted candidate and the divergent former primary running. Returns the latter, and the lost node.
+/// Leaves only a promoted candidate running. Returns the divergent former primary, and the voter's node.
 async fn lose_the_voter_of_a_failover(cluster: &mut Cluster) -> anyhow::Result<(ReplicaRow, String)> {
     const POINT: &str = "promoting::after_promote";
     let (leader, before) = arrange(cluster, false).await?;
@@ -107,7 +113,6 @@ async fn lose_the_voter_of_a_failover(cluster: &mut Cluster) -> anyhow::Result<(
         nemesis::kill_node(cluster, &other.node)?;
         cluster.launch_node(&leader.name)?;
     }
-    cluster.start_node(&former.node).await?;
     Ok((former, if is_voter { other.node.clone() } else { leader.name }))
 }
 

@@ -146,6 +146,14 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn rewind(&self) -> Result<(), InstanceError> {
         Err(InstanceError::NotRewound("this host cannot rewind".to_owned()))
     }
+    /// Rewinds, and keeps what [`ReplicaInstance::undo_rewind`] needs.
+    async fn rewind_reversibly(&self) -> Result<(), InstanceError> {
+        self.rewind().await
+    }
+    /// Restores the data from before an unfinished reversible rewind. Returns whether there was one.
+    async fn undo_rewind(&self) -> Result<bool, InstanceError> {
+        Ok(false)
+    }
     async fn finish_rewind(&self) -> Result<(), InstanceError> {
         self.start().await
     }

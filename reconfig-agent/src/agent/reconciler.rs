@@ -265,7 +265,8 @@ impl Agent {
             return self.rest(replica, database).await;
         }
         let duty = replica.state().next_task(replica.id, database);
-        if let ReplicaTask::Rewind(route) = duty {
+        let has_given_up = replica.state().has_given_up_rewinds();
+        if !has_given_up && let ReplicaTask::Rewind(route) = duty {
             // pg_rewind would copy the damage.
             if map.is_damaged(database, database.current.primary) {
                 return Ok(ReconcileResult::Continue);
@@ -311,6 +312,7 @@ impl Agent {
         if !replica.state().may_be_started(database) {
             return Ok(ReconcileResult::Continue);
         }
+        replica.instance.undo_rewind().await?;
         if let Some(reason) = replica.instance.unusable_reason() {
             tracing::error!(database = %replica.database, replica = %replica.id, reason, "not started again");
             replica.set_run(RunState::Failed(reason));
@@ -387,6 +389,7 @@ impl Agent {
             let mut state = replica.state();
             if !state.is_failed() {
                 state.run = RunState::Running;
+                state.undone_rewinds = 0;
             }
             state.next_task(replica.id, database)
         };
@@ -465,7 +468,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Stops a replica that a forced recovery gave up, and leaves its data untouched.
+    /// Stops a replica that was given up or set aside, and leaves its data untouched.
     async fn quarantine(&self, replica: &Arc<LocalReplica>) -> Result<ReconcileResult, HostError> {
         tracing::warn!(
             database = %replica.database, replica = %replica.id,

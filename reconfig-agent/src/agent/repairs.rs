@@ -71,7 +71,7 @@ impl Agent {
         let is_starting = report.run == RunState::Starting && report.pid.is_some();
         let refuses = is_starting && replica.instance.fault() == Some(ReplicaFault::NoSessions);
         let state = replica.state();
-        report.details.needs_rebuild = state.repairs.needs_rebuild(refuses);
+        report.details.needs_rebuild = state.repairs.needs_rebuild(refuses) || state.has_given_up_rewinds();
         if report.run == RunState::Building {
             report.details.failed_sources = state.source_failures.failed_sources();
         }

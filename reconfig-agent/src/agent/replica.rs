@@ -4,7 +4,7 @@ use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
 use crate::agent::progress_meter::{ProgressMeter, ProgressReading};
 use crate::agent::source_failures::SourceFailures;
-use crate::decide::repair_order::RepairHistory;
+use crate::decide::repair_order::{ATTEMPTS, RepairHistory};
 use crate::decide::replay::ReplayFault;
 use crate::decide::replay_lag::ReplayMeter;
 use crate::decide::{OperationAttempt, OrderError};
@@ -67,6 +67,7 @@ pub struct LocalState {
     /// When `repairs` last observed the running instance.
     pub observed_at: Option<tokio::time::Instant>,
     pub source_failures: SourceFailures,
+    pub undone_rewinds: u32,
     pub scrub: Option<CopyProgress>,
     pub wraparound: Option<Wraparound>,
     /// See [`quorate_model::ReplicaDetails::is_stranded`].
@@ -134,6 +135,10 @@ impl LocalState {
         let sampled = self.report.as_ref().and_then(|r| r.position);
         if self.run == RunState::Divergent { self.divergent_at.or(sampled) } else { sampled }
     }
+
+    pub fn has_given_up_rewinds(&self) -> bool {
+        self.run == RunState::Divergent && self.undone_rewinds >= ATTEMPTS
+    }
 }
 
 impl Deref for LocalState {
@@ -184,6 +189,7 @@ impl LocalReplica {
             repairs: RepairHistory::default(),
             observed_at: None,
             source_failures: SourceFailures::default(),
+            undone_rewinds: 0,
             divergent_at: None,
         };
         LocalReplica {

@@ -2,7 +2,8 @@
 //!
 //! Only pg_rewind passes the tunnel until the rewind ends, so nothing is streamed onto divergent WAL. A
 //! failure after the data was first modified is final: the replica is reported as failed and rebuilt under a
-//! new id.
+//! new id. A member may hold the only other copy of a commit, so its rewind is undone instead
+//! (safety:repair-before-open).
 
 use super::Agent;
 use super::fencing::ReplicaTask;
@@ -14,7 +15,7 @@ use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
-use quorate_model::{Database, RunState};
+use quorate_model::{Database, PartitionMap, Phase, RunState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,13 @@ impl Agent {
         }
         self.0.changed.notify_one();
         let rewind = Box::pin(self.rewind_to(replica, database, &route));
-        let outcome = listed_step("agent.rewind", replica, rewind).await;
+        let outcome = tokio::select! {
+            biased;
+            outcome = listed_step("agent.rewind", replica, rewind) => outcome,
+            true = self.wait_until_missed(replica) => {
+                Err(InstanceError::SourceNotReady("the quorum was lost meanwhile".to_owned()))
+            }
+        };
         let Err(error) = outcome else {
             let mut state = replica.state();
             state.started();
@@ -59,9 +66,15 @@ impl Agent {
             return Ok(ReconcileResult::Continue);
         };
         replica.downstream.cut().await;
+        // If the undo fails, the next pass repeats it.
+        let is_reversible = replica.instance.undo_rewind().await.unwrap_or_else(|error| {
+            tracing::warn!(replica = %replica.id, %error, "the rewind could not be undone yet");
+            true
+        });
+        replica.state().undone_rewinds += u32::from(is_reversible);
         let is_final =
             replica.instance.unusable_reason().is_some() || matches!(error, InstanceError::NotRewound(_));
-        if is_final {
+        if is_final && !is_reversible {
             replica.set_run(RunState::Failed(format!("the rewind failed: {error}")));
         } else {
             // The data is unchanged, so the rewind is retried until the coordinator gives it up.
@@ -69,6 +82,16 @@ impl Agent {
         }
         self.0.changed.notify_one();
         Err(error.into())
+    }
+
+    /// Returns true when an election cannot cover without this replica's position.
+    async fn wait_until_missed(&self, replica: &LocalReplica) -> bool {
+        let mut maps = self.0.watch.clone();
+        let is_missed = |map: &Arc<PartitionMap>| {
+            let phase = map.databases.get(&replica.database).map(|database| &database.phase);
+            matches!(phase, Some(Phase::QuorumLost { missing, .. }) if missing.contains(&replica.id))
+        };
+        maps.wait_for(is_missed).await.is_ok()
     }
 
     async fn rewind_to(
@@ -87,7 +110,9 @@ impl Agent {
             return replaced();
         };
         replica.attach_rewind(route.clone()).await.map_err(overtaken)?;
-        self.with_primary(replica, database, true, instance.rewind()).await.unwrap_or_else(replaced)?;
+        let is_member = database.members().contains(&replica.id);
+        let rewind = if is_member { instance.rewind_reversibly() } else { instance.rewind() };
+        self.with_primary(replica, database, true, rewind).await.unwrap_or_else(replaced)?;
         replica.downstream.cut().await;
         let finish = async {
             tokio::select! {

@@ -6,7 +6,7 @@ use super::loss::{is_divergent, is_down};
 use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
 use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{election, eviction, operations, ownership, placeholders, recovery, switchover};
+use super::{election, eviction, operations, ownership, placeholders, recovery, reinstatement, switchover};
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, NodeId, Phase, ReplicaId, RunState,
     SettingOwner, position,
@@ -72,7 +72,8 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         }),
         ElectionResult::Wait => {}
         ElectionResult::Uncovered { missing } => {
-            if let Some(act) = recovery::recover(view, database, progress) {
+            let reinstated = reinstatement::next_step(view, database, progress);
+            if let Some(act) = reinstated.or_else(|| recovery::recover(view, database, progress)) {
                 acts.push(act);
                 return acts;
             }

@@ -132,7 +132,7 @@ pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
     }
     let act = act
         .or_else(|| repair::next_step(view, database))
-        .or_else(|| repair::restore_replica(view, database, progress))
+        .or_else(|| repair::restore_learner(view, database, progress))
         .or_else(|| membership::drop_lost_learner(view, database))
         .or_else(|| membership::adjust_replica_count(view, database))
         .or_else(|| placeholders::restore_quorum(view, database, progress))

@@ -25,6 +25,7 @@ mod placeholders;
 pub mod progress;
 pub mod rebuilds;
 mod recovery;
+mod reinstatement;
 pub mod removal;
 mod repair;
 pub mod repair_order;

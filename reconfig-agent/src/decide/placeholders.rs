@@ -1,17 +1,17 @@
 //! No voter can acknowledge a commit, so the voters are only placeholders. Another replica is rewound or built to replace
 //! them, or a forced recovery gives them up.
 
-use super::decision::{Decision, EventDraft};
+use super::decision::Decision;
 use super::loss::{
     has_failed, is_abandoned, is_divergent, is_down, is_lost_for_good, lost, needs_replacement,
 };
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
-use super::{allocation, recovery, rewind};
+use super::{allocation, recovery, repair, rewind};
 use quorate_model::position::{Relation, relate};
 use quorate_model::{
-    Configuration, Database, DatabaseChange, EventKind, Feature, HistoryEntry, InstanceRole, NodeFault,
-    Phase, Position, ReplicaId, RunState,
+    Configuration, Database, Feature, HistoryEntry, InstanceRole, NodeFault, Phase, Position, ReplicaId,
+    RunState,
 };
 
 /// The histories of a promoted candidate. The map has neither yet.
@@ -45,10 +45,13 @@ pub(super) fn restore_quorum(
         let can_repair = others(database).any(|r| is_broken(view, database, r));
         return (can_repair || voters.iter().all(|r| is_overdue(view, database, *r))).then(election);
     }
-    if !database.learners().all(|r| is_away(view, database, r) || needs_replacement(view, database, r)) {
+    let is_useless = |r: ReplicaId| {
+        is_away(view, database, r) || needs_replacement(view, database, r) || is_stuck(view, database, r)
+    };
+    if !database.learners().all(is_useless) {
         return None;
     }
-    if voters.iter().any(|r| is_broken(view, database, *r)) {
+    if others(database).any(|r| is_broken(view, database, r)) {
         return voters
             .iter()
             .all(|r| is_away(view, database, *r) || is_overdue(view, database, *r))
@@ -95,20 +98,24 @@ pub(super) fn replace(
     {
         return Some(act);
     }
-    repair(view, database, progress, history)
+    choose_repair(view, database, progress, history)
 }
 
-/// Repairs one replica at a time: by a rewind, on a free node, or in place (safety:repair-before-open).
+/// Chooses one replica at a time for [`repair::restore_replica`], unless a free node is the better way.
 ///
 /// The one with the least to lose comes first. A WAL holds all acknowledged commits of any WAL of lower rank, so those
 /// commits stay on a second replica for as long as another repair is possible.
-fn repair(
+fn choose_repair(
     view: &ClusterView<'_>,
     database: &Database,
     progress: &TermProgress,
     history: &CandidateHistory<'_>,
 ) -> Option<Decision> {
     let Configuration { primary, voters, .. } = &database.current;
+    // Later elections do not ask a member under repair for the leases that it has granted (safety:fresh-reads).
+    if view.now_ms < progress.lease_until_ms {
+        return None;
+    }
     let is_supported = view.map.supports(Feature::Verdicts);
     let members = database.members();
     let floor = |r: ReplicaId| {
@@ -145,10 +152,11 @@ fn repair(
     if counts && (is_under_way || voters.iter().any(is_starting)) {
         return None;
     }
-    if let Some(floor) = floor(replica) {
+    let restore = || repair::restore_replica(view, database, progress, replica, floor(replica));
+    if floor(replica).is_some() {
         // Without a third replica, a new one is needed anyway, or spares the only other WAL.
         let spared = (counts && others(database).count() == 1).then(allocate).flatten();
-        return spared.or_else(|| rewind::begin(view, database, progress, replica, floor));
+        return spared.or_else(restore);
     }
     if is_under_way {
         return None;
@@ -156,12 +164,13 @@ fn repair(
     // Its report may concern the history of an earlier candidate.
     let is_confirmed = |r: ReplicaId| {
         progress.divergent.contains(&r)
+            || is_stuck(view, database, r)
             || end_of(view, progress, r).is_some_and(|end| relate(history.full, &end) == Relation::Divergent)
     };
     let in_place = || match voters.contains(&replica) {
         _ if counts && !is_confirmed(replica) => None,
         true if !is_supported => release(view, database, progress, replica),
-        _ => Some(drop_lost(replica)),
+        _ => restore(),
     };
     if counts && broken().count() == 1 {
         return allocate().or_else(allocate_second).or_else(|| in_place().filter(|_| is_supported));
@@ -203,7 +212,9 @@ fn patience(view: &ClusterView<'_>) -> u64 {
 
 fn is_overdue(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     let idle_for = view.unhealthy_for(database, replica).min(view.since_progress([replica]));
-    is_lost_for_good(view, database, replica) || lost(view, database, replica) && idle_for >= patience(view)
+    is_lost_for_good(view, database, replica)
+        || is_stuck(view, database, replica)
+        || lost(view, database, replica) && idle_for >= patience(view)
 }
 
 /// Whether a replica can be expected to follow without a further decision.
@@ -215,7 +226,17 @@ fn is_coming(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) ->
 
 /// Whether a replica follows only after a rewind or a rebuild, and its node can do that.
 fn is_broken(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
-    view.is_failed_or_divergent(replica) && !is_away(view, database, replica)
+    (view.is_failed_or_divergent(replica) || is_stuck(view, database, replica))
+        && !is_away(view, database, replica)
+}
+
+/// Whether a replica needs a rebuild and commits wait. One that only fails to replay still acknowledges them.
+fn is_stuck(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let wait_ms = view.report(database.current.primary).map_or(0, |report| report.details.quorum_wait_ms);
+    let do_commits_wait = matches!(database.phase, Phase::Promoting { .. })
+        || wait_ms >= view.timers.shrink_after
+        || view.report(replica).is_some_and(|report| !report.run.is_responsive());
+    do_commits_wait && repair::wants_rebuild(view, database, replica) && view.map.supports(Feature::Verdicts)
 }
 
 /// Whether its node is down or faulty. One that has flapped works now, which must do while commits wait.
@@ -257,16 +278,4 @@ pub(super) fn are_given_up(
 
 fn has_position(progress: &TermProgress, replica: ReplicaId) -> bool {
     progress.fences.get(&replica).is_some_and(|fenced| fenced.position.is_some())
-}
-
-fn drop_lost(replica: ReplicaId) -> Decision {
-    Decision::Propose {
-        change: DatabaseChange::DropReplica { replica },
-        note: EventDraft::Event {
-            kind: EventKind::ReplicaLost,
-            reason: format!("{replica} cannot follow this primary; it makes room for a copy that can"),
-            from: Some(replica),
-            to: None,
-        },
-    }
 }

@@ -11,32 +11,80 @@ use super::progress::TermProgress;
 use super::repair_order::is_path_sound;
 use super::rewind;
 use super::view::{ClusterView, ReplicaHealth};
-use quorate_model::{Database, DatabaseChange, EventKind, ReplicaId};
+use quorate_model::{
+    Database, DatabaseChange, EventKind, Feature, Phase, Position, ReplicaId, ReplicaState, RunState,
+};
 use std::collections::BTreeSet;
 
-/// The repairs that follow those of a replica's own node. Before a barrier, [`super::placeholders`] takes the same steps.
+/// The repairs that follow those of a replica's own node, in every phase: a rewind if its WAL has a known fork below
+/// `floor`, and otherwise a rebuild in place. The phases differ only in which replica they can spare.
 pub(super) fn restore_replica(
     view: &ClusterView<'_>,
     database: &Database,
     progress: &TermProgress,
+    replica: ReplicaId,
+    floor: Option<Position>,
 ) -> Option<Decision> {
-    rewind::rewind(view, database, progress).or_else(|| rebuild_in_place(view, database))
+    if let Some(floor) = floor {
+        return rewind::begin(view, database, progress, replica, floor);
+    }
+    let (change, fate) = if must_keep_data(view, database, replica) {
+        (DatabaseChange::MarkReplica { replica, state: ReplicaState::Quarantined }, "set aside")
+    } else {
+        (DatabaseChange::DropReplica { replica }, "dropped")
+    };
+    let reason =
+        format!("{replica} cannot follow this primary; it is {fate}, and makes room for a copy that can");
+    let note = EventDraft::Event { kind: EventKind::ReplicaLost, reason, from: Some(replica), to: None };
+    Some(Decision::Propose { change, note })
 }
 
-/// Drops a learner that restarts have not repaired, so that its node can take the new copy.
-fn rebuild_in_place(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
-    let asks = |replica: ReplicaId| view.report(replica).is_some_and(|report| report.details.needs_rebuild);
-    let replica = database.learners().find(|r| asks(*r) && would_copy_help(view, database, *r))?;
+/// Whether a replica may hold the only other copy of an acknowledged commit (safety:repair-before-open).
+fn must_keep_data(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let Some((record, report)) = database.replicas.get(&replica).zip(view.report(replica)) else {
+        return false;
+    };
+    if database.phase == Phase::Stable || !view.map.supports(Feature::Verdicts) {
+        return false;
+    }
+    if !database.members().contains(&replica) {
+        // A node on which every new copy hangs keeps only the first.
+        let mut neighbours = database.replicas.values().filter(|other| other.node == record.node);
+        return report.details.needs_rebuild
+            && neighbours.all(|other| other.state != ReplicaState::Quarantined);
+    }
+    match record.state {
+        // A member loses its floor when it is set aside, so its rewind must have been undone.
+        ReplicaState::Incomplete { floor } => {
+            report.run == RunState::Divergent && report.position == Some(floor)
+        }
+        _ => true,
+    }
+}
+
+/// Stable: repairs a learner. Only working voters make its data redundant.
+pub(super) fn restore_learner(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Option<Decision> {
     let keeps_commits = |voter: &&ReplicaId| {
         !is_down(view, database, **voter)
             && view.report(**voter).is_some_and(|report| report.run.is_responsive())
     };
-    // Only a barrier proves that the voters have all that the learner once acknowledged (safety:cut-before-uncount).
-    let keepers = database.current.voters.iter().filter(keeps_commits).count();
-    let is_spare = database.previous.is_empty() && keepers >= database.current.k.max(1) as usize;
-    let reason = format!("restarts have not repaired {replica}; it is dropped and rebuilt");
-    let note = EventDraft::Event { kind: EventKind::ReplicaLost, reason, from: Some(replica), to: None };
-    is_spare.then_some(Decision::Propose { change: DatabaseChange::DropReplica { replica }, note })
+    database.learners().find_map(|learner| {
+        let floor = rewind::floor(view, database, learner);
+        let keepers = database.current.voters.iter().filter(keeps_commits).count();
+        let is_redundant = keepers >= database.current.k.max(1) as usize;
+        let is_due = floor.is_some() || is_redundant && wants_rebuild(view, database, learner);
+        is_due.then(|| restore_replica(view, database, progress, learner, floor)).flatten()
+    })
+}
+
+/// Whether the repairs of its own node have failed, and a new copy there could work.
+pub(super) fn wants_rebuild(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.report(replica).is_some_and(|report| report.details.needs_rebuild)
+        && would_copy_help(view, database, replica)
 }
 
 /// Whether the primary, the link and the replica's machine are fit for a new copy.

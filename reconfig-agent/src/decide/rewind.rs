@@ -8,7 +8,8 @@
 //!    count (safety:rewound-past-floor).
 //! 3. Once past its floor, it is marked `Up` and counts as before.
 //!
-//! After step 2 the node reports any error, including an interrupted rewind, as `Failed`.
+//! After step 2 the node reports any error, including an interrupted rewind, as `Failed`. Only the rewind of a
+//! member is undone instead, and the node asks for a rebuild after the second failure.
 //!
 //! The floor is compared as in an election, epoch first (safety:epoch-before-lsn). A WAL with the current
 //! term's epoch row holds everything acknowledged before that row, however long the discarded WAL was.
@@ -27,7 +28,7 @@ pub fn can_be_rewound(view: &ClusterView<'_>, database: &Database, replica: Repl
     floor(view, database, replica).is_some()
 }
 
-fn floor(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
+pub(super) fn floor(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
     floor_in(view, &database.lineage, replica).filter(|_| !database.members().contains(&replica))
 }
 
@@ -37,14 +38,8 @@ pub(super) fn floor_in(
     history: &[HistoryEntry],
     replica: ReplicaId,
 ) -> Option<Position> {
-    let report = view.report(replica).filter(|r| r.run == RunState::Divergent)?;
+    let report = view.report(replica).filter(|r| r.run == RunState::Divergent && !r.details.needs_rebuild)?;
     report.position.filter(|end| position::fork(history, end).is_some())
-}
-
-/// The next step towards rewinding a divergent replica.
-pub fn rewind(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<Decision> {
-    let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?)));
-    divergent.find_map(|(replica, floor)| begin(view, database, progress, replica, floor))
 }
 
 /// Steps 1 and 2, or `None` if the replica's node has all that it needs.

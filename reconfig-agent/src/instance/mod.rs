@@ -52,6 +52,7 @@ mod promote;
 mod proof;
 mod restore;
 mod rewind;
+mod rewind_undo;
 mod scrub;
 mod segment_size;
 mod server_log;

@@ -50,6 +50,15 @@ impl Instance {
     /// Rewinds from the primary behind `source_dir` and leaves a stopped standby. After an error or
     /// cancellation, [`Instance::unusable_reason`] shows whether the data was modified.
     pub async fn rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {
+        self.rewind_from(source_dir, false).await
+    }
+
+    /// Like [`Instance::rewind`], but [`Instance::undo_rewind`] can restore the data until the rewind is finished.
+    pub(crate) async fn rewind_reversibly(&self, source_dir: &Path) -> Result<(), InstanceError> {
+        self.rewind_from(source_dir, true).await
+    }
+
+    async fn rewind_from(&self, source_dir: &Path, is_reversible: bool) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         self.inner.seed.send_replace(Default::default());
         if !self.is_complete() {
@@ -66,6 +75,11 @@ impl Instance {
             other => InstanceError::SourceNotReady(other.to_string()),
         })?;
 
+        let paths = self.inner.paths.clone();
+        blocking(WHAT, move || paths.discard_original()).await?;
+        if is_reversible {
+            self.inner.keep_original().await?;
+        }
         let (paths, rewinding) = (self.inner.paths.clone(), self.inner.paths.rewinding.clone());
         let disk = blocking(WHAT, move || {
             super::orphan::clear(&paths)?;
@@ -112,8 +126,12 @@ impl Instance {
 
     /// Call this once the replica is past its floor.
     pub async fn forget_rewind(&self) -> Result<(), InstanceError> {
-        let rewound = self.inner.paths.rewound.clone();
-        blocking(WHAT, move || files::remove(&rewound)).await
+        let paths = self.inner.paths.clone();
+        blocking(WHAT, move || {
+            paths.discard_original()?;
+            files::remove(&paths.rewound)
+        })
+        .await
     }
 }
 

@@ -86,9 +86,9 @@ fn state(replica: &Replica, report: Option<&ReplicaReport>) -> &'static str {
 /// Explains any state other than running.
 fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>, is_hidden: bool) -> Option<&'a str> {
     match (report, replica.state) {
-        (_, ReplicaState::Quarantined) => {
-            Some("it was given up by FORCE RECOVER; DROP REPLICA deletes what it holds")
-        }
+        (_, ReplicaState::Quarantined) => Some(
+            "it was given up by FORCE RECOVER, or set aside for a rebuild; DROP REPLICA deletes what it holds",
+        ),
         (Some(report), ReplicaState::Incomplete { .. }) if report.is_healthy() => {
             Some("it was rewound, and gets again what it had")
         }

@@ -10,10 +10,20 @@ pub(super) fn wrong_phase(database: &Database, what: &str) -> CommandError {
 
 impl Database {
     /// A member's WAL may go only once a cover has elected another replica, which then holds every acknowledged commit.
-    /// The member stays in its configurations, and later elections must cover without it (safety:repair-before-open).
+    /// The member stays in its configurations, so no election overlooks what it had (safety:repair-before-open).
     fn may_discard_wal_of(&self, replica: ReplicaId) -> bool {
         !self.members().contains(&replica)
             || matches!(self.phase, Phase::Promoting { .. }) && replica != self.current.primary
+    }
+
+    /// A replica is set aside to free its node for a barrier. Only a member returns, because what a forced recovery has
+    /// given up is final (safety:loss-by-order-only).
+    fn may_change_quarantine(&self, replica: ReplicaId, state: ReplicaState) -> bool {
+        if state == ReplicaState::Quarantined {
+            return matches!(self.phase, Phase::Promoting { .. }) && replica != self.current.primary;
+        }
+        let is_node_free = self.node_of(replica).is_some_and(|node| self.replicas_on(node).next().is_none());
+        state == ReplicaState::Up && self.members().contains(&replica) && is_node_free
     }
 
     /// Applies one change. After an error the record may be partly changed, and the caller discards it.
@@ -38,17 +48,21 @@ impl Database {
                 if is_rewind && !self.is_following() && !self.may_discard_wal_of(replica) {
                     return Err(CommandError::Unsafe(format!("{replica} counts, and cannot be rewound now")));
                 }
+                let may_change_quarantine = self.may_change_quarantine(replica, state);
                 let marked = self.replicas.get_mut(&replica).ok_or(CommandError::NoSuchReplica(replica))?;
-                // Only a forced recovery quarantines a replica, and that is final (safety:loss-by-order-only,
-                // safety:only-voters-count).
-                if (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined) {
+                let changes_quarantine =
+                    (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined);
+                if changes_quarantine && !may_change_quarantine {
                     return Err(CommandError::Unsafe(format!(
                         "{replica} cannot enter or leave quarantine in this way"
                     )));
                 }
                 // Only passing the floor clears it, and an incomplete replica is not rewound again
                 // (safety:rewound-past-floor).
-                if matches!(marked.state, ReplicaState::Incomplete { .. }) && state != ReplicaState::Up {
+                if matches!(marked.state, ReplicaState::Incomplete { .. })
+                    && state != ReplicaState::Up
+                    && !changes_quarantine
+                {
                     return Err(CommandError::Unsafe(format!(
                         "{replica} is incomplete until it is past its floor"
                     )));
@@ -77,6 +91,11 @@ impl Database {
                 if !matches!(self.phase, Phase::Creating | Phase::Joint | Phase::Promoting { .. }) {
                     return Err(wrong_phase(self, "become stable"));
                 }
+                // The barrier has made the members that were set aside redundant (safety:repair-before-open).
+                let members = self.members();
+                self.replicas.retain(|id, replica| {
+                    replica.state != ReplicaState::Quarantined || !members.contains(id)
+                });
                 self.lineage.extend(lineage);
                 self.previous.clear();
                 self.phase = Phase::Stable;
@@ -96,6 +115,10 @@ impl Database {
                 }
                 if current.is_lone() && !self.current.is_lone() {
                     return Err(CommandError::Unsafe("an election keeps at least two copies".to_owned()));
+                }
+                let members = self.members();
+                if current.members().any(|r| self.is_quarantined(r) && !members.contains(&r)) {
+                    return Err(CommandError::Unsafe("a quarantined replica never counts".to_owned()));
                 }
                 let former = std::mem::replace(&mut self.current, current);
                 if former.primary != self.current.primary {

@@ -159,7 +159,7 @@ pub enum ReplicaState {
         since_ms: u64,
     },
     /// Given up by a forced recovery: it never counts again and is not started. Its data stays on its node until an
-    /// operator drops it.
+    /// operator drops it. A member is only set aside, until a barrier passes or an election needs it again.
     Quarantined,
     /// It discards WAL that is not in the history. It may lack commits that it acknowledged until it is past
     /// `floor`, the former end of its WAL (safety:rewound-past-floor).
@@ -274,12 +274,28 @@ impl Database {
 
     /// Whether the fence set covers every configuration in force (safety:fence-covers-all).
     pub fn is_covered_by(&self, fenced: &BTreeSet<ReplicaId>) -> bool {
-        self.configurations().all(|c| c.is_covered_by(fenced))
+        let fenced = self.with_repaired(fenced);
+        self.configurations().all(|c| c.is_covered_by(&fenced))
+    }
+
+    /// The last elected primary answers for the members under repair: a cover has already ended the earlier terms, and
+    /// it holds all that they acknowledged (safety:repair-before-open).
+    fn with_repaired(&self, fenced: &BTreeSet<ReplicaId>) -> BTreeSet<ReplicaId> {
+        let mut all = fenced.clone();
+        if fenced.contains(&self.current.primary) {
+            all.extend(self.members().into_iter().filter(|r| self.is_under_repair(*r)));
+        }
+        all
+    }
+
+    fn is_under_repair(&self, member: ReplicaId) -> bool {
+        self.is_barred(member) || !self.replicas.contains_key(&member)
     }
 
     pub fn missing_for_cover(&self, fenced: &BTreeSet<ReplicaId>) -> Vec<ReplicaId> {
+        let fenced = self.with_repaired(fenced);
         let missing: BTreeSet<ReplicaId> =
-            self.configurations().flat_map(|c| c.missing_for_cover(fenced)).collect();
+            self.configurations().flat_map(|c| c.missing_for_cover(&fenced)).collect();
         missing.into_iter().collect()
     }
 
@@ -288,10 +304,10 @@ impl Database {
         self.replicas.get(&replica).is_some_and(|r| !r.state.may_count())
     }
 
-    /// Whether a voter of the current configuration is incomplete or dropped. No gate is opened until it is complete
-    /// or replaced (safety:repair-before-open).
+    /// Whether a voter of the current configuration is incomplete, set aside or dropped. No gate is opened until it
+    /// is complete or replaced (safety:repair-before-open).
     pub fn has_voter_under_repair(&self) -> bool {
-        self.current.voters.iter().any(|r| self.is_barred(*r) || !self.replicas.contains_key(r))
+        self.current.voters.iter().any(|r| self.is_under_repair(*r))
     }
 
     /// Whether a voter is under repair, or any member is incomplete. Release 0.9 accepts neither.
@@ -350,9 +366,6 @@ impl Database {
         if !self.replicas.get(&self.current.primary).is_some_and(|primary| primary.state.may_count()) {
             return Err("the primary must be a complete replica");
         }
-        if self.members().iter().any(|r| self.is_quarantined(*r)) {
-            return Err("a quarantined replica never counts");
-        }
         if self.epoch.data_loss == 0 && self.configurations().any(Configuration::is_lone) {
             return Err("only a forced recovery leaves a primary without voters");
         }
@@ -360,6 +373,9 @@ impl Database {
             self.phase,
             Phase::Electing { .. } | Phase::Promoting { .. } | Phase::QuorumLost { .. } | Phase::Dropping
         );
+        if !is_closed && self.members().iter().any(|r| self.is_quarantined(*r)) {
+            return Err("a quarantined replica never counts");
+        }
         if !is_closed && self.has_member_under_repair() {
             return Err("a replica that is incomplete or dropped cannot be a member of an open database");
         }

@@ -78,6 +78,8 @@ pub struct WriteBounds {
     pub gone: Option<NodeId>,
     /// Whether the first primary reports a stall throughout its first term. Its WAL may flow all the same.
     pub stalls: bool,
+    /// A standby that flushes no WAL, and whose node asks for its rebuild.
+    pub stuck: Option<ReplicaId>,
 }
 
 impl WriteBounds {

@@ -207,6 +207,10 @@ fn report(
     report.gate = replica.gate;
     report.details.sleep_offer = replica.offers_sleep.then(Default::default);
     report.details.is_stalled = bounds.stalls && replica.fencing.leading == Some(Epoch::new(0, 1, 0));
+    if bounds.stuck == Some(id) {
+        report.run = RunState::Hung;
+        report.details.needs_rebuild = true;
+    }
     // Only rewinds need the position.
     report.position = bounds.rewinds.then(|| replica.instance.position());
     report.streaming = replica

@@ -123,8 +123,8 @@ impl WritesModel {
             let stale = replica.instance.senders.iter().filter(|(_, s)| s.stale.is_some());
             actions.extend(stale.map(|(standby, _)| WriteAction::Reload(*id, *standby)));
             if replica.is_primary() {
-                actions
-                    .extend(state.replicas.keys().filter(|s| *s != id).map(|s| WriteAction::Ship(*id, *s)));
+                let standbys = state.replicas.keys().filter(|s| *s != id && Some(**s) != self.bounds.stuck);
+                actions.extend(standbys.map(|s| WriteAction::Ship(*id, *s)));
                 actions.push(WriteAction::Acknowledge(*id));
             }
         }

@@ -132,6 +132,14 @@ impl ReplicaInstance for Instance {
         Instance::rewind(self, &self.paths().tunnel).await
     }
 
+    async fn rewind_reversibly(&self) -> Result<(), InstanceError> {
+        Instance::rewind_reversibly(self, &self.paths().tunnel).await
+    }
+
+    async fn undo_rewind(&self) -> Result<bool, InstanceError> {
+        Instance::undo_rewind(self).await
+    }
+
     async fn finish_rewind(&self) -> Result<(), InstanceError> {
         Instance::finish_rewind(self).await
     }

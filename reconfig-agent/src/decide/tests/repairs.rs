@@ -87,7 +87,7 @@ fn a_rebuild_in_place_needs_a_request_a_sound_link_and_another_copy() {
     let (mut world, learner) = with_impaired_learner();
     let mut reports = world.reports();
     let drops = |view: ClusterView<'_>| {
-        let decision = crate::decide::repair::restore_replica(&view, world.db(), &world.progress);
+        let decision = crate::decide::repair::restore_learner(&view, world.db(), &world.progress);
         matches!(decision, Some(Decision::Propose { change: DatabaseChange::DropReplica { replica }, .. }) if replica == learner)
     };
     assert!(!drops(world.view(&reports)));

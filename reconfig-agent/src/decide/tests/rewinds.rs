@@ -153,3 +153,60 @@ fn no_member_is_repaired_beside_the_previous_release() {
     world.apply(&record, DatabaseChange::DropReplica { replica });
     assert_eq!(*world.db(), record);
 }
+
+#[test]
+fn a_member_is_kept_until_its_replacement_has_passed_the_barrier() {
+    for (mut world, former) in [candidate_without_voter(), candidate_with_divergent_voter()] {
+        world.beyond_repair = Some(former);
+        world.run_until("set aside", |w| w.db().is_quarantined(former));
+        world.run_until("deleted", |w| !w.db().replicas.contains_key(&former));
+        assert!(is_serving(&world) && world.commit());
+    }
+}
+
+#[test]
+fn a_member_that_was_set_aside_returns_when_the_candidate_is_lost() {
+    let (mut world, former) = candidate_without_voter();
+    world.beyond_repair = Some(former);
+    world.run_until("replaced", |w| w.db().learners().next().is_some());
+    world.beyond_repair = None;
+    let candidate = world.db().current.primary;
+    world.replicas.get_mut(&candidate).unwrap().alive = false;
+    world.lose_node(2);
+    world.down.remove(&NodeId(3));
+    world.run_until("elected", |w| w.db().current.primary == former);
+    assert!(world.refused.is_empty() && world.db().epoch.data_loss == 0);
+}
+
+#[test]
+fn a_member_with_its_former_wal_counts_when_the_candidate_is_lost() {
+    let (mut world, former) = candidate_without_voter();
+    world.run_until("incomplete", |w| w.db().is_barred(former));
+    let candidate = world.db().current.primary;
+    world.replicas.get_mut(&candidate).unwrap().alive = false;
+    world.lose_node(2);
+    world.down.remove(&NodeId(3));
+    world.run_until("elected", |w| w.db().current.primary == former);
+}
+
+#[test]
+fn a_rewind_survives_its_coordinator() {
+    let (mut world, former) = candidate_without_voter();
+    world.run_until("incomplete", |w| w.db().is_barred(former));
+    world.me = NodeId(2);
+    assert_eq!(voter_after(&mut world, 10_000), former);
+}
+
+#[test]
+fn a_last_voter_that_restarts_do_not_repair_is_rebuilt_in_place() {
+    for phase in [Phase::Joint, Phase::Stable] {
+        let mut world = three_nodes();
+        world.lose_node(3);
+        world.run_until("one voter", |w| w.db().phase == phase && w.db().current.voters.len() == 1);
+        let stuck = *world.db().current.voters.first().unwrap();
+        world.replicas.get_mut(&stuck).unwrap().alive = false;
+        world.beyond_repair = Some(stuck);
+        world.run_until("set aside", |w| w.db().is_quarantined(stuck));
+        assert_ne!(voter_after(&mut world, 10_000), stuck);
+    }
+}

@@ -61,6 +61,8 @@ pub(super) struct World {
     pub starved: BTreeSet<NodeId>,
     /// A replica that sends no WAL while it is the primary.
     pub stalled: Option<ReplicaId>,
+    /// A replica whose node asks for its rebuild.
+    pub beyond_repair: Option<ReplicaId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// Nodes without room even for a promise or a configuration file.
@@ -113,6 +115,7 @@ impl World {
             lagging: BTreeSet::new(),
             starved: BTreeSet::new(),
             stalled: None,
+            beyond_repair: None,
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
             unwritable: BTreeSet::new(),
@@ -275,6 +278,7 @@ impl World {
                     },
                     false => ReplicaDetails {
                         is_stalled: self.stalled == Some(*id) && fake.role == InstanceRole::Primary,
+                        needs_rebuild: self.beyond_repair == Some(*id),
                         sleep_offer: self.is_idle.then(Default::default),
                         ..Default::default()
                     },

@@ -311,3 +311,20 @@ async fn the_role_of_rewinds_can_do_nothing_else() {
         assert!(client.simple_query(refused).await.is_err(), "{refused}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unfinished_rewind_is_undone_without_its_source() {
+    let parted = Parted::new().await;
+    let former = &parted.former;
+    let floor = parted.floor().await;
+    parted.primary.prepare_source().await.unwrap();
+    let relay = Relay::open(former, &parted.primary);
+    former.rewind_reversibly(&former.paths().tunnel).await.unwrap();
+    relay.cut();
+    assert!(former.undo_rewind().await.unwrap());
+    assert!(!former.undo_rewind().await.unwrap());
+    former.start().await.unwrap();
+    assert_eq!(former.position().await.unwrap(), floor);
+    let app = connect(former, "app").await;
+    assert_eq!(value(&app, "SELECT count(*) FROM t WHERE filler = 'lost'").await, "5000");
+}
