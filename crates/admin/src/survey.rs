@@ -295,9 +295,9 @@ impl ClusterSurvey<'_> {
         let report = self.reports.get(&database.current.primary).filter(|report| report.gate.is_open())?;
         let details = &report.details;
         let node = || self.map.name_of(report.node);
-        if details.quorum_wait_ms >= LONG_WAIT_MS {
+        if details.commit_pause_ms >= LONG_WAIT_MS {
             return Some(ProblemKind::CommitsWaiting {
-                seconds: details.quorum_wait_ms / 1_000,
+                seconds: details.commit_pause_ms / 1_000,
                 node: node(),
             });
         }

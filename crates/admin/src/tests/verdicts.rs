@@ -62,10 +62,12 @@ async fn status(client: &Client) -> (Vec<String>, String) {
 #[tokio::test]
 async fn waiting_commits_and_logins_are_problems_without_any_verdict() {
     let (port, client) = sound_cluster().await;
+    // Behind a bulk load the WAL is old, but commits still complete.
+    port.cluster.reports.lock()[0].details.quorum_wait_ms = 9_000;
     assert_eq!(status(&client).await.0, [""; 0]);
     port.cluster.reports.lock()[0].details.backend_wait_ms = 3_000;
     assert_eq!(status(&client).await.0, ["s.app logins_waiting"]);
-    port.cluster.reports.lock()[0].details.quorum_wait_ms = 3_000;
+    port.cluster.reports.lock()[0].details.commit_pause_ms = 3_000;
     assert_eq!(status(&client).await.0, ["s.app commits_waiting"]);
 }
 

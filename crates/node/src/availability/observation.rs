@@ -7,7 +7,7 @@ use quorate_reconfig_agent::agent::ReplicaPulse;
 /// An older grant may date from an earlier time as a voter.
 const FRESH_GRANT_MS: u64 = 1_000;
 /// Shorter waits are only slowness. Longer ones count from their beginning.
-const QUORUM_WAIT_MS: u64 = 1_000;
+const COMMIT_PAUSE_MS: u64 = 1_000;
 const BACKEND_WAIT_MS: u64 = 2_000;
 
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         Some(_) if database.is_read_only() => InterruptionCause::ForcedRecovery,
         Some(pulse) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
         Some(pulse) if pulse.is_disk_unwritable => InterruptionCause::Disk,
-        Some(pulse) if pulse.quorum_wait_ms >= QUORUM_WAIT_MS => InterruptionCause::NoVoter,
+        Some(pulse) if pulse.commit_pause_ms >= COMMIT_PAUSE_MS => InterruptionCause::NoVoter,
         Some(pulse) if evidence.counts_logins && pulse.backend_wait_ms >= BACKEND_WAIT_MS => {
             InterruptionCause::NoLogin
         }
@@ -69,7 +69,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         }
         None => database.interruption_cause(),
     };
-    let own_wait_ms = serving.map(|pulse| pulse.quorum_wait_ms.max(pulse.backend_wait_ms));
+    let own_wait_ms = serving.map(|pulse| pulse.commit_pause_ms.max(pulse.backend_wait_ms));
     match own_wait_ms.max(evidence.silent_ms) {
         None | Some(0) => Observation::Blocked(cause),
         Some(waited_ms) => Observation::BlockedFor(cause, waited_ms),

@@ -208,12 +208,14 @@ fn a_commit_needs_an_open_gate_a_lease_a_voter_and_a_disk() {
 fn a_long_wait_counts_from_its_beginning() {
     let mut world = World::new();
     let app = &world.map.databases[&world.app];
-    let seen = |quorum_wait_ms, backend_wait_ms| {
+    let seen = |commit_pause_ms, backend_wait_ms| {
         let followers = app.current.voters.iter().copied().collect();
         let pulse = ReplicaPulse {
             leads: true,
             followers,
-            quorum_wait_ms,
+            // A steady lag interrupts nothing.
+            quorum_wait_ms: 5_000,
+            commit_pause_ms,
             backend_wait_ms,
             ..ReplicaPulse::default()
         };
@@ -234,6 +236,16 @@ fn a_long_wait_counts_from_its_beginning() {
         world.tell(&mut primary, 24_000),
         [(5_000, Some(9_000), NoVoter), (20_000, Some(23_000), NoLogin)]
     );
+}
+
+#[test]
+fn a_cause_that_release_0_9_cannot_read_waits_for_the_upgrade() {
+    let world = World::new();
+    let app = &world.map.databases[&world.app];
+    let followers = app.current.voters.iter().copied().collect();
+    let pulse = ReplicaPulse { leads: true, followers, backend_wait_ms: 9_000, ..ReplicaPulse::default() };
+    let evidence = Evidence { pulse: Some(&pulse), is_open: true, is_leased: true, ..Evidence::default() };
+    assert_eq!(observation::of(NodeId(1), app, &evidence), Observation::Writable);
 }
 
 #[test]
