@@ -11,6 +11,11 @@ pub(super) fn next_step(
     database: &Database,
     progress: &TermProgress,
 ) -> Option<Decision> {
+    // A candidate that is about to reply completes the cover, and the repair can go on.
+    let is_quorum_lost = matches!(database.phase, Phase::QuorumLost { .. });
+    if !is_quorum_lost && !is_down(view, database, database.current.primary) {
+        return None;
+    }
     let change =
         database.members().into_iter().find_map(|member| reinstate(view, database, progress, member))?;
     Some(Decision::Propose { change, note: EventDraft::Nothing })

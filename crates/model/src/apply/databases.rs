@@ -95,6 +95,23 @@ impl PartitionMap {
         Ok(CommandResult::Done)
     }
 
+    /// A repair begins only beside an elected candidate, and never while a node of release 0.9 would refuse the entry
+    /// (safety:repair-before-open).
+    fn check_repair(&self, before: &Database, after: &Database) -> Result<(), CommandError> {
+        let has_candidate = matches!(before.phase, Phase::Promoting { .. });
+        let repairs_member = after.has_member_under_repair() && !before.has_member_under_repair();
+        if repairs_member && !has_candidate {
+            return Err(CommandError::Unsafe(
+                "a replica that is incomplete or dropped cannot be a member".to_owned(),
+            ));
+        }
+        let sets_aside = has_candidate && before.copies().any(|replica| after.is_quarantined(replica));
+        if (repairs_member || sets_aside) && !self.supports_replayed(ReplayedFeature::Verdicts) {
+            return Err(CommandError::Unsafe("this repair needs release 0.10 on every node".to_owned()));
+        }
+        Ok(())
+    }
+
     pub(super) fn reconfigure(
         &mut self,
         id: DatabaseId,
@@ -141,11 +158,7 @@ impl PartitionMap {
         }
         next.version = version + 1;
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
-        let begins_repair = next.has_member_under_repair() && !self.database(id)?.has_member_under_repair();
-        if begins_repair && !self.supports_replayed(ReplayedFeature::Verdicts) {
-            let reason = "a member is rewound or dropped only once every node runs release 0.10";
-            return Err(CommandError::Unsafe(reason.to_owned()));
-        }
+        self.check_repair(self.database(id)?, &next)?;
         if !sleep_facts.is_empty() {
             self.set_database_facts(id, sleep_facts)?;
         }

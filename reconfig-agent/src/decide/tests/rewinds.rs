@@ -210,3 +210,13 @@ fn a_last_voter_that_restarts_do_not_repair_is_rebuilt_in_place() {
         assert_ne!(voter_after(&mut world, 10_000), stuck);
     }
 }
+
+#[test]
+fn no_learner_is_set_aside_beside_the_previous_release() {
+    let (mut world, _) = candidate_with_divergent_voter();
+    world.map.nodes.get_mut(&NodeId(3)).unwrap().version = "0.9.0".into();
+    let record = world.db().clone();
+    let replica = record.learners().next().unwrap();
+    world.apply(&record, DatabaseChange::MarkReplica { replica, state: ReplicaState::Quarantined });
+    assert_eq!(*world.db(), record);
+}

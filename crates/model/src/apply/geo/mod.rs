@@ -184,6 +184,10 @@ impl PartitionMap {
 
     fn elect(&mut self, mut database: Database, coordinator: NodeId) -> Changed {
         database.change(DatabaseChange::Elect { coordinator })?;
+        // No cover has elected this primary, so it answers for no other member (safety:repair-before-open).
+        if database.has_member_under_repair() {
+            return Err(CommandError::Unsafe("a member is incomplete or dropped".to_owned()));
+        }
         database.version += 1;
         database.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
         self.databases.insert(database.id, database);
