@@ -149,7 +149,7 @@ struct Inner {
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
     /// Held while the data directory is created, started or deleted.
-    lifecycle: tokio::sync::Mutex<()>,
+    lifecycle: Arc<tokio::sync::Mutex<()>>,
     /// See [`Instance::hold_data`].
     readers: Arc<tokio::sync::RwLock<()>>,
     process: watch::Sender<PostmasterState>,
@@ -204,7 +204,7 @@ impl Instance {
             limits,
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
-            lifecycle: tokio::sync::Mutex::new(()),
+            lifecycle: Arc::default(),
             readers: Arc::default(),
             process: watch::Sender::new(PostmasterState::Down),
             postmaster: Mutex::new(None),

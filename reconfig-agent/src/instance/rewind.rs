@@ -59,7 +59,7 @@ impl Instance {
     }
 
     async fn rewind_from(&self, source_dir: &Path, is_reversible: bool) -> Result<(), InstanceError> {
-        let _only_one = self.inner.lifecycle.lock().await;
+        let lock = self.lock_for_rewind().await;
         self.inner.seed.send_replace(Default::default());
         if !self.is_complete() {
             return Err(InstanceError::Incomplete);
@@ -76,26 +76,27 @@ impl Instance {
         })?;
 
         let paths = self.inner.paths.clone();
-        blocking(WHAT, move || paths.discard_original()).await?;
+        lock.blocking(WHAT, move || paths.discard_original()).await?;
         if is_reversible {
-            self.inner.keep_original().await?;
+            self.inner.keep_original(&lock).await?;
         }
         let (paths, rewinding) = (self.inner.paths.clone(), self.inner.paths.rewinding.clone());
-        let disk = blocking(WHAT, move || {
-            super::orphan::clear(&paths)?;
-            files::replace(&rewinding, "", Durability::Durable, None)?;
-            files::remove(&paths.data.join("standby.signal"))?;
-            files::remove(&paths.data.join("recovery.signal"))?;
-            FileSystem::open(&paths.data)
-        })
-        .await?;
+        let disk = lock
+            .blocking(WHAT, move || {
+                super::orphan::clear(&paths)?;
+                files::replace(&rewinding, "", Durability::Durable, None)?;
+                files::remove(&paths.data.join("standby.signal"))?;
+                files::remove(&paths.data.join("recovery.signal"))?;
+                FileSystem::open(&paths.data)
+            })
+            .await?;
         self.inner.recover_single_user().await?;
         let disk = self.inner.run_rewind(source_dir, disk).await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
         let inner = self.inner.clone();
-        blocking(WHAT, move || {
+        lock.blocking(WHAT, move || {
             // The rewind has undone any promotion.
             files::remove(&inner.paths.promoting)?;
             inner.sync_wal_disk()?;
@@ -107,11 +108,11 @@ impl Instance {
     /// Starts a rewound instance and marks it usable once it is consistent. The tunnel must be attached to
     /// supply the WAL.
     pub async fn finish_rewind(&self) -> Result<(), InstanceError> {
-        let _only_one = self.inner.lifecycle.lock().await;
+        let lock = self.lock_for_rewind().await;
         process::launch(&self.inner).await?;
         self.inner.wait_until_answering(START_DEADLINE).await?;
         let paths = self.inner.paths.clone();
-        blocking(WHAT, move || {
+        lock.blocking(WHAT, move || {
             std::fs::rename(&paths.rewinding, &paths.rewound)
                 .map_err(InstanceError::file("renaming", &paths.rewinding))?;
             files::sync_parent(&paths.rewound)

@@ -321,6 +321,9 @@ async fn an_unfinished_rewind_is_undone_without_its_source() {
     let relay = Relay::open(former, &parted.primary);
     former.rewind_reversibly(&former.paths().tunnel).await.unwrap();
     relay.cut();
+    // A daemon that starts after an interrupted undo makes an empty data directory.
+    std::fs::remove_dir_all(&former.paths().data).unwrap();
+    std::fs::create_dir(&former.paths().data).unwrap();
     assert!(former.undo_rewind().await.unwrap());
     assert!(!former.undo_rewind().await.unwrap());
     former.start().await.unwrap();
