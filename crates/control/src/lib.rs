@@ -44,6 +44,15 @@ pub struct Platform {
 
 /// Returns when the map is current and the agent runs. Cancelled by `stop`.
 pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
+    start_after_crashes(platform, 0, stop).await
+}
+
+/// Like [`start`], when so many daemons in a row have crashed here soon after their start.
+pub async fn start_after_crashes(
+    platform: Platform,
+    early_crashes: u32,
+    stop: CancellationToken,
+) -> anyhow::Result<Agent> {
     let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = platform;
     let node = record.id;
     let patience_ms = timers.patience();
@@ -73,7 +82,8 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
     let waker = agent.clone();
     gates.set_waker(Box::new(move |database| waker.request_wake(database, WakeCause::Use)));
     agent.serve(coordinator.clone());
-    VerdictParts { map, peers, ring, agent: agent.clone(), coordinator, patience_ms }.start(&stop);
+    VerdictParts { map, peers, ring, agent: agent.clone(), coordinator, patience_ms, early_crashes }
+        .start(&stop);
     // The ring grants and asks for leases from here on.
     let _ = leases.0.set(agent.clone());
     Ok(agent)

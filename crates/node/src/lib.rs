@@ -6,6 +6,7 @@
 pub mod app;
 mod availability;
 pub mod directory;
+mod early_crashes;
 pub mod enrolment;
 pub mod exclusive;
 mod exit_record;

@@ -132,3 +132,10 @@ async fn a_failed_node_is_no_target() {
     client.batch_execute("CREATE DATABASE s.second").await.unwrap();
     assert_eq!(port.cluster.map().database_named("s", "second").unwrap().replicas.len(), 2);
 }
+
+#[tokio::test]
+async fn status_names_a_spare_node_that_is_held_out() {
+    let (port, client) = sound_cluster().await;
+    fail(&port, 4, NodeFault::Flapping);
+    assert_eq!(status(&client).await.0, ["n4 node_flapping"]);
+}

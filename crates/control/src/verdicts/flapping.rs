@@ -14,6 +14,15 @@ const FAULT_POINTS: u32 = 2;
 /// An absence counts for less, because the ring finds it sooner.
 const ABSENCE_POINTS: u32 = 1;
 const FREE_POINTS: u32 = 2;
+const FREE_CRASHES: u32 = 4;
+
+fn hold_ms(excess: u32) -> u64 {
+    if excess == 0 { 0 } else { HOLD.delay_after(excess).as_millis() as u64 }
+}
+
+pub(super) fn hold_after_crashes_ms(early_crashes: u32) -> u64 {
+    hold_ms(early_crashes.saturating_sub(FREE_CRASHES))
+}
 
 #[derive(Default)]
 pub(super) struct FlapHistory(BTreeMap<NodeId, FlapRecord>);
@@ -28,10 +37,7 @@ struct FlapRecord {
 
 impl FlapRecord {
     fn held_until_ms(&self) -> u64 {
-        match self.points.saturating_sub(FREE_POINTS) {
-            0 => self.failed_at_ms,
-            excess => self.failed_at_ms + HOLD.delay_after(excess).as_millis() as u64,
-        }
+        self.failed_at_ms + hold_ms(self.points.saturating_sub(FREE_POINTS))
     }
 }
 

@@ -1,11 +1,11 @@
 //! Keeps what one node has observed and heard, and decides whom it probes.
 
-use super::flapping::FlapHistory;
+use super::flapping::{FlapHistory, hold_after_crashes_ms};
 use super::judge::{ONE_WAY_CUT_AFTER_MS, VerdictInput, judge, largest_minority};
 use super::link::{LinkHistory, ProbeOutcome};
 use super::neighbours::neighbours;
 use super::observation::{LinkState, Observation};
-use quorate_model::{NodeId, NodeVerdicts};
+use quorate_model::{NodeFault, NodeId, NodeVerdicts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(super) const TICK_MS: u64 = 250;
@@ -76,12 +76,17 @@ pub(super) struct VerdictMonitor {
     absent: BTreeSet<NodeId>,
     samples: VecDeque<OwnSample>,
     flaps: FlapHistory,
+    early_crashes: u32,
 }
 
 impl VerdictMonitor {
     pub fn new(node: NodeId, incarnation: u64, patience_ms: u64) -> VerdictMonitor {
         let own = Observation { node, incarnation, ..Observation::default() };
         VerdictMonitor { own, patience_ms, ..VerdictMonitor::default() }
+    }
+
+    pub fn set_early_crashes(&mut self, count: u32) {
+        self.early_crashes = count;
     }
 
     /// `members` is sorted.
@@ -222,7 +227,26 @@ impl VerdictMonitor {
         }
         self.flaps.hold(&mut verdicts.faults, &absent, largest_minority(self.members.len()), now_ms);
         self.absent = absent;
+        self.share_holds(&mut verdicts.faults, sample.leader, now_ms);
         verdicts
+    }
+
+    /// Each node counts other faults, and only a node itself knows its crashes. So all adopt the holds on which the leader
+    /// acts, and those that nodes put on themselves.
+    fn share_holds(&mut self, faults: &mut BTreeMap<NodeId, NodeFault>, leader: Option<NodeId>, now_ms: u64) {
+        let flapping = faults.iter().filter(|(_, fault)| **fault == NodeFault::Flapping);
+        self.own.held_out = flapping.map(|(node, _)| *node).collect();
+        if now_ms < hold_after_crashes_ms(self.early_crashes) {
+            self.own.held_out.insert(self.own.node);
+        }
+        let mut held: BTreeSet<NodeId> = BTreeSet::new();
+        for seen in self.recent(now_ms) {
+            held.extend(seen.held_out.iter().filter(|node| **node == seen.node || leader == Some(seen.node)));
+        }
+        held.retain(|node| !faults.contains_key(node) && !self.absent.contains(node));
+        if held.len() + faults.len() + self.absent.len() <= largest_minority(self.members.len()) {
+            faults.extend(held.into_iter().map(|node| (node, NodeFault::Flapping)));
+        }
     }
 
     fn is_other_member(&self, node: NodeId) -> bool {

@@ -2,7 +2,7 @@
 
 use quorate_model::{LinkFault, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How one node's probes of another end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +36,8 @@ pub(super) struct Observation {
     pub map_index: Option<u64>,
     /// Its map has stood still behind another node's for this long.
     pub stale_map_ms: u64,
+    /// These nodes stay out by its own count of their faults, or of its crashes.
+    pub held_out: BTreeSet<NodeId>,
 }
 
 impl Observation {
@@ -50,6 +52,9 @@ impl Observation {
     /// Whether it could lead to a verdict.
     pub fn shows_trouble(&self) -> bool {
         const USUAL_MAP_LAG_MS: u64 = 1_000;
-        self.faulty_links().next().is_some() || self.slow_disk_ms > 0 || self.stale_map_ms > USUAL_MAP_LAG_MS
+        self.faulty_links().next().is_some()
+            || self.slow_disk_ms > 0
+            || self.stale_map_ms > USUAL_MAP_LAG_MS
+            || self.held_out.contains(&self.node)
     }
 }

@@ -22,11 +22,13 @@ pub(crate) struct VerdictParts {
     pub agent: Agent,
     pub coordinator: Coordinator,
     pub patience_ms: u64,
+    pub early_crashes: u32,
 }
 
 impl VerdictParts {
     pub fn start(self, stop: &CancellationToken) {
-        let monitor = VerdictMonitor::new(self.peers.me(), quorate_clock::boot_now(), self.patience_ms);
+        let mut monitor = VerdictMonitor::new(self.peers.me(), quorate_clock::boot_now(), self.patience_ms);
+        monitor.set_early_crashes(self.early_crashes);
         let prober = Arc::new(Prober::new(monitor, stop.clone()));
         self.peers.register(Service::Probe, prober.clone());
         let mut map = self.map.watch();

@@ -283,7 +283,8 @@ impl App {
             gates: gates.clone(),
             host: PostgresHost::new(host_config, peers.clone()),
         };
-        let agent = control::start(platform, stop.clone()).await?;
+        let early_crashes = crate::early_crashes::count_start(&plan.data_dir, &stop).await;
+        let agent = control::start_after_crashes(platform, early_crashes, stop.clone()).await?;
         let environment = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let backed_up = BackupParts {

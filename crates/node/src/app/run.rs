@@ -196,6 +196,9 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
         stop.run_until_cancelled(record_usage()).await;
     }
     stop.cancel();
+    if proxy.is_ok() {
+        crate::early_crashes::clear(&config.data_dir).await;
+    }
     app.finish().await;
     if removed.is_cancelled() {
         give_up_authority_key(&operator.link, &config.tls_dir).await;

@@ -256,3 +256,36 @@ fn a_thousand_nodes_find_a_fault_at_a_constant_cost() {
     }
     assert!(convinced.contains(&NodeId(0)) && convinced.contains(&faulty), "{convinced:?}");
 }
+
+#[test]
+fn a_daemon_in_a_crash_loop_stays_out_longer_each_time() {
+    for (crashes, expected_s) in [(4, 0), (5, 2), (6, 4), (100, 32)] {
+        let mut monitor = among_sound_nodes(3);
+        monitor.set_early_crashes(crashes);
+        let back_s = (0..40u64)
+            .find(|second| monitor.tick(OwnSample::default(), &|_| false, second * 1_000).faults.is_empty());
+        assert_eq!(back_s, Some(expected_s));
+    }
+}
+
+#[test]
+fn holds_are_adopted_from_the_leader_and_from_the_node_itself() {
+    let cases = [
+        (vec![(2, 1)], vec![NodeId(1)]),
+        (vec![(3, 3)], vec![NodeId(3)]),
+        (vec![(3, 1)], vec![]),
+        (vec![(2, 2), (3, 3)], vec![]),
+    ];
+    for (holds, expected) in cases {
+        let mut monitor = among_sound_nodes(3);
+        for (by, held) in holds {
+            let held_out = BTreeSet::from([NodeId(held)]);
+            monitor.hear(
+                vec![Observation { node: NodeId(by), sequence: 1, held_out, ..Observation::default() }],
+                0,
+            );
+        }
+        let sample = OwnSample { leader: Some(NodeId(2)), ..OwnSample::default() };
+        assert_eq!(Vec::from_iter(monitor.tick(sample, &|_| false, 0).faults.into_keys()), expected);
+    }
+}
