@@ -16,7 +16,7 @@ use quorate_model::{
     Database, DatabaseId, DiskReport, DiskState, GateReport, NodeFault, NodeId, NodeRecord, NodeVerdicts,
     PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
-use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain_with_verdicts};
+use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_throttle::{Mode, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -470,10 +470,7 @@ impl ClusterSurvey<'_> {
         if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
             return ProblemKind::FailoverHeld;
         }
-        let explanation = explain_with_verdicts(
-            &FailoverQuery { map: self.map, database, reports: self.reports },
-            self.verdicts,
-        );
+        let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
         let silent = explanation.rows.iter().filter(|row| row.position.is_none());
         let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
         match database.has_lost_quorum() {

@@ -8,6 +8,7 @@ use super::decision::{Decision, EventDraft};
 use super::loss::is_down;
 use super::order::{Fenced, OrderKind};
 use super::progress::{ElectionCause, TermProgress, Trigger};
+use super::timers::Timers;
 use super::view::ClusterView;
 use quorate_model::{
     Database, DatabaseChange, EventKind, NodeFault, NodeVerdicts, PartitionMap, Phase, ReplicaId,
@@ -95,7 +96,11 @@ fn is_able(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> b
 
 /// Whether a promotion of this replica would end soon, and give a sound primary.
 pub(super) fn can_lead(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
-    view.replay_lag_ms(replica) <= view.timers.quorum_lost_after && !view.map.is_damaged(database, replica)
+    is_fit_to_lead(view.replay_lag_ms(replica), view.map.is_damaged(database, replica), view.timers)
+}
+
+pub(super) fn is_fit_to_lead(replay_lag_ms: u64, is_damaged: bool, timers: &Timers) -> bool {
+    replay_lag_ms <= timers.quorum_lost_after && !is_damaged
 }
 
 /// Whether the other replicas cover, and are enough for a write quorum.

@@ -6,6 +6,7 @@ mod summary;
 use super::election::{ElectionInput, ElectionResult, choose_primary, choose_without};
 use super::eviction;
 use super::order::Fenced;
+use super::timers::Timers;
 use quorate_model::{
     Database, InstanceRole, NodeId, NodeVerdicts, PartitionMap, Phase, Position, ReplicaId, ReplicaReport,
     RunState, SettingOwner,
@@ -46,6 +47,14 @@ pub struct FailoverQuery<'a> {
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
 }
 
+/// What the replicas on sound nodes could do without the primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SuccessorFitness {
+    Fit,
+    LaggingOrDamaged,
+    TooFew,
+}
+
 impl FailoverQuery<'_> {
     /// The position that a replica would return to a fence. A divergent replica returns one too.
     fn position(&self, replica: ReplicaId) -> Option<Position> {
@@ -54,13 +63,13 @@ impl FailoverQuery<'_> {
         report.position.filter(|_| !self.database.is_barred(replica))
     }
 
-    /// The winner of an election with these positions, or `None` if they do not cover. The flag says whether it could
-    /// commit with sound replicas alone.
+    /// The winner of an election with these positions, or `None` if they do not cover.
     fn elected(
         &self,
         answering: &BTreeMap<ReplicaId, Position>,
         verdicts: &NodeVerdicts,
-    ) -> Option<(ReplicaId, bool)> {
+        timers: &Timers,
+    ) -> Option<(ReplicaId, SuccessorFitness)> {
         let report_of = |replica: &ReplicaId| self.reports.get(replica);
         let fences = answering
             .iter()
@@ -80,11 +89,19 @@ impl FailoverQuery<'_> {
             preferred: self.unimpaired(verdicts),
         };
         let left_out = eviction::left_out(self.map, verdicts, self.database);
-        if let Some(configuration) = choose_without(&ballot, &left_out) {
-            return Some((configuration.primary, true));
-        }
+        let can_lead = |replica: ReplicaId| {
+            let lag_ms = report_of(&replica).map_or(0, |report| report.details.replay_lag_ms);
+            eviction::is_fit_to_lead(lag_ms, self.map.is_damaged(self.database, replica), timers)
+        };
+        let fitness = match choose_without(&ballot, &left_out) {
+            Some(elected) if elected.members().any(can_lead) => {
+                return Some((elected.primary, SuccessorFitness::Fit));
+            }
+            Some(_) => SuccessorFitness::LaggingOrDamaged,
+            None => SuccessorFitness::TooFew,
+        };
         match choose_primary(&ballot) {
-            ElectionResult::Elected(configuration) => Some((configuration.primary, false)),
+            ElectionResult::Elected(configuration) => Some((configuration.primary, fitness)),
             ElectionResult::Wait | ElectionResult::Uncovered { .. } => None,
         }
     }
@@ -109,7 +126,7 @@ impl FailoverQuery<'_> {
     }
 
     /// What is wrong with a primary that answers, and what follows from that.
-    fn describe_trouble(&self, verdicts: &NodeVerdicts, can_others_commit: bool) -> Option<String> {
+    fn describe_trouble(&self, verdicts: &NodeVerdicts, fitness: SuccessorFitness) -> Option<String> {
         let primary =
             self.healthy_primary().filter(|_| matches!(self.database.phase, Phase::Stable | Phase::Joint))?;
         let is_faulty = self.is_on_faulty_node(primary, verdicts);
@@ -121,10 +138,14 @@ impl FailoverQuery<'_> {
             "but failover is suspended"
         } else if !is_faulty && verdicts.is_overloaded {
             "but stays, because most nodes are slow"
-        } else if can_others_commit {
-            "and is due to move once a secondary is fit to take over"
         } else {
-            "but the other replicas could not commit without it"
+            match fitness {
+                SuccessorFitness::Fit => "and is due to move",
+                SuccessorFitness::LaggingOrDamaged => {
+                    "but stays, because the other replicas lag or are damaged"
+                }
+                SuccessorFitness::TooFew => "but the other replicas could not commit without it",
+            }
         };
         Some(format!("{trouble}, {outcome}"))
     }
@@ -149,10 +170,14 @@ impl FailoverQuery<'_> {
 
 /// Like [`explain_with_verdicts`], for a cluster without faulty nodes.
 pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
-    explain_with_verdicts(question, &NodeVerdicts::new())
+    explain_with_verdicts(question, &NodeVerdicts::new(), &Timers::default())
 }
 
-pub fn explain_with_verdicts(question: &FailoverQuery<'_>, verdicts: &NodeVerdicts) -> Explanation {
+pub fn explain_with_verdicts(
+    question: &FailoverQuery<'_>,
+    verdicts: &NodeVerdicts,
+    timers: &Timers,
+) -> Explanation {
     let database = question.database;
     if database.is_asleep() {
         let (name, primary) = (question.map.full_name(database), question.name(database.current.primary));
@@ -176,10 +201,10 @@ pub fn explain_with_verdicts(question: &FailoverQuery<'_>, verdicts: &NodeVerdic
     };
     let fenced: BTreeSet<ReplicaId> = answering.keys().copied().filter(|r| !is_restored(r)).collect();
     let covers = database.is_covered_by(&fenced);
-    let elected = question.elected(&answering, verdicts);
+    let elected = question.elected(&answering, verdicts, timers);
     let best = elected.map(|(replica, _)| (replica, answering[&replica]));
-    let can_others_commit = elected.is_some_and(|(_, can_commit)| can_commit);
-    let trouble = question.describe_trouble(verdicts, can_others_commit);
+    let fitness = elected.map_or(SuccessorFitness::TooFew, |(_, fitness)| fitness);
+    let trouble = question.describe_trouble(verdicts, fitness);
     let left_out = eviction::left_out(question.map, verdicts, database);
     let covers_of = minimal_covers(database);
     let missing = database.missing_for_cover(&fenced);
@@ -187,7 +212,8 @@ pub fn explain_with_verdicts(question: &FailoverQuery<'_>, verdicts: &NodeVerdic
         .replicas
         .iter()
         .map(|(id, replica)| {
-            let is_left_out = can_others_commit && left_out.contains(id) && answering.contains_key(id);
+            let is_left_out =
+                fitness == SuccessorFitness::Fit && left_out.contains(id) && answering.contains_key(id);
             let why = match &trouble {
                 Some(trouble) if primary == Some(*id) => Ok(format!("it is the primary; it {trouble}")),
                 _ if is_left_out => Err("it has stalled or its node is faulty, so it is left out".to_owned()),

@@ -7,6 +7,7 @@ use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::unlogged;
 use quorate_model::{DatabaseName, PartitionMap, ReplicaId, SettingOwner, SqlError, lookup};
+use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain_with_verdicts};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,6 +50,7 @@ impl AdminStatement for ExplainFailover {
         let explanation = explain_with_verdicts(
             &FailoverQuery { map: &map, database, reports: &reports },
             &session.context.verdicts(),
+            &Timers::following(session.context.config().timings.suspect_after_ms),
         );
         for sentence in explanation.summary {
             session.notice(sentence).await;

@@ -133,3 +133,14 @@ fn an_impaired_voter_is_named_and_comes_last_among_equals() {
     assert!(row(&said, 3).could_lead, "{said:?}");
     assert!(said.summary.iter().any(|v| v.contains("on n2 is impaired")), "{said:?}");
 }
+
+#[test]
+fn says_that_a_stalled_primary_stays_while_all_others_lag() {
+    let mut world = World::new(3);
+    world.stalled = Some(world.db().current.primary);
+    for (lagging, expected) in [(2, "due to move"), (3, "lag or are damaged")] {
+        world.lagging.insert(NodeId(lagging));
+        let said = ask(&mut world);
+        assert!(row(&said, 1).why.contains(expected), "{said:?}");
+    }
+}
