@@ -275,6 +275,17 @@ impl AdminClient {
         self.rows("SHOW REPLICAS").await?.iter().map(row).collect()
     }
 
+    /// Waits until every verdict is ok. A node may be held out after its fault has ended, and nothing moves to it then.
+    pub async fn wait_verdicts_ok(&self, limit: Duration) -> anyhow::Result<()> {
+        wait::until("every verdict is ok", limit, async || {
+            let mut rows = self.rows("SHOW NODES").await?;
+            // Release 0.9 has no such column.
+            rows.retain(|row| row.text("verdict").is_ok_and(|verdict| verdict != "ok"));
+            Ok(if rows.is_empty() { Ok(()) } else { Err(rows) })
+        })
+        .await
+    }
+
     /// A database named `server.database`.
     pub async fn database(&self, name: &str) -> anyhow::Result<DatabaseView> {
         let (server, database) = name.split_once('.').context("a name is server.database")?;

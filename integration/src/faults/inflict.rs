@@ -316,8 +316,10 @@ async fn relocate(
 ) -> anyhow::Result<InjectedFault> {
     let to = spare(cluster, view)?;
     let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {} TO {to}", from.node);
-    cluster.admin().await?.run_operation(&order, RECOVERY_LIMIT).await.context(FaultMissed)?;
-    let now = cluster.admin().await?.database(DEMO_DATABASE).await?;
+    let admin = cluster.admin().await?;
+    admin.wait_verdicts_ok(RECOVERY_LIMIT).await?;
+    admin.run_operation(&order, RECOVERY_LIMIT).await.context(FaultMissed)?;
+    let now = admin.database(DEMO_DATABASE).await?;
     ensure!(
         now.replicas.iter().any(|r| r.node == to) && now.replicas.iter().all(|r| r.replica != from.replica),
         "{order} left {now:?}"

@@ -97,7 +97,9 @@ async fn arrange(cluster: &NamespaceCluster, target: TrialTarget) -> anyhow::Res
     }
     let destination = if target == TrialTarget::Leader { leader } else { other_than(leader, leader)? };
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO m{destination}");
-    cluster.nodes.admin(leader).await?.run_operation(&order, HEAL_LIMIT).await?;
+    let admin = cluster.nodes.admin(leader).await?;
+    admin.wait_verdicts_ok(HEAL_LIMIT).await?;
+    admin.run_operation(&order, HEAL_LIMIT).await?;
     Ok((leader, destination))
 }
 

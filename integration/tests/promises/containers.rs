@@ -175,6 +175,7 @@ async fn a_delayed_node_takes_over_at_the_end_of_a_wal_segment(
     let target = &view.replicas.iter().find(|replica| !replica.is_primary()).context("a secondary")?.node;
     let session = cluster.app(primary).session().await?;
     let admin = cluster.admin(primary).await?;
+    admin.wait_verdicts_ok(chaos::OUTAGE_LIMIT).await?;
     session.run(FILL_SEGMENT).await?;
     let (delayed, others): (Vec<_>, Vec<_>) =
         cluster.containers().await?.into_iter().partition(|container| container.node == *target);

@@ -30,7 +30,8 @@ pub const FAILOVER: &[&str] = &[
 ];
 
 /// The further steps of a failover that has lost its voter. The tests of rewinds lose the coordinator there.
-pub const REPAIR: &[&str] = &["promoting::after_prepare_source", "promoting::after_record_mark"];
+pub const REPAIR: &[&str] = &["promoting::after_prepare_source", "promoting::after_record_mark", ALLOCATION];
+pub const ALLOCATION: &str = "promoting::after_record_allocate";
 
 #[test]
 fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
@@ -82,6 +83,7 @@ pub async fn end(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<()> {
 /// Moves the primary onto the leader's node if `beside`, else off it. Returns the leader and the healthy
 /// database.
 pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, DatabaseView)> {
+    cluster.admin().await?.wait_verdicts_ok(HEAL_LIMIT).await?;
     let leader = failpoints::leader(cluster).await?;
     let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     if (view.primary()?.node == leader.name) == beside {

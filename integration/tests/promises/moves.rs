@@ -46,6 +46,7 @@ fn moving_and_cancelling_survive_their_executor() {
             passed.collect(cluster.nodes()).await?;
         }
         for point in size::select(&[None, Some(BACK[0])], &[None]) {
+            cluster.admin().await?.wait_verdicts_ok(HEAL_LIMIT).await?;
             separate_primary_and_leader(cluster).await?;
             let (from, to) = a_move(cluster).await?;
             cancelled(cluster, &format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), point).await?;

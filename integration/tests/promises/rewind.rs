@@ -2,7 +2,7 @@
 //! unacknowledged writes. If the rewind is interrupted, the replica is dropped and rebuilt. Two of three nodes
 //! open their database in this way without the third.
 
-use crate::coordinator_loss::{REPAIR, arrange};
+use crate::coordinator_loss::{ALLOCATION, REPAIR, arrange};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -70,11 +70,15 @@ fn two_of_three_nodes_open_after_a_power_cut() {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_rewind_before_the_barrier_survives_its_coordinator() {
+fn a_repair_before_the_barrier_survives_its_coordinator() {
     for point in REPAIR {
         with_cluster(three_nodes(), async |cluster| {
             create_tables(cluster).await?;
             let (former, gone) = lose_the_voter_of_a_failover(cluster).await?;
+            if *point == ALLOCATION {
+                // A broken link fails the copy before each rewind, so the replica is set aside and rebuilt.
+                std::os::unix::fs::symlink("missing", former.data_directory.join("broken"))?;
+            }
             // No election covers without the former primary, which cannot start while this is in its way.
             let obstacle = former.data_directory.join("recovery.signal");
             std::fs::create_dir(&obstacle)?;

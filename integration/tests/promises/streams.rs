@@ -47,6 +47,7 @@ fn a_stream_has_every_commit_and_no_other() {
         ledger.progress(20, GAP_LIMIT).await?;
 
         // The slots must get to a replica that has never had them, and then to a primary.
+        admin.wait_verdicts_ok(HEAL_LIMIT).await?;
         let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let is_free = |node: &&Node| view.replicas.iter().all(|replica| replica.node != node.name);
         let (from, to) = (

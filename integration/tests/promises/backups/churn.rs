@@ -128,6 +128,7 @@ async fn upset(cluster: &mut Cluster, scene: &mut Scene, kind: Upset) -> anyhow:
         }
         Upset::Switchover => scene.operate(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}")).await?,
         Upset::MoveArchiver => {
+            scene.admin.wait_verdicts_ok(HEAL_LIMIT).await?;
             let is_free = |node: &&Node| view.replicas.iter().all(|replica| replica.node != node.name);
             let to = &cluster.nodes().iter().find(is_free).context("a free node")?.name;
             scene.operate(&format!("MOVE REPLICA {DEMO_DATABASE} FROM {archiver} TO {to}")).await?;
