@@ -300,6 +300,11 @@ impl Cluster {
         self.start_demo().await
     }
 
+    /// Writes these values to one node's file, for its next start.
+    pub fn set_for_node(&self, name: &str, values: &[(&str, &str)]) -> anyhow::Result<()> {
+        set_in_file(&self.node(name)?.config, values)
+    }
+
     pub fn demo_dir(&self) -> PathBuf {
         self.directory.join("demo")
     }

@@ -218,7 +218,12 @@ fn a_machine_in_danger_stops_only_who_endangers_it() {
         }
         cluster.configure(&[("flush_soft_ms", "0")]).await?;
         machine::slow_disk(&Tenant::of(cluster).await?, 4097).await.context("a slow disk")?;
-        cluster.configure(&[("flush_hard_ms", "0")]).await?;
+        // A secondary's node throttles only softly, and could stop the writer before the primary's node does.
+        cluster.set_for_node("n1", &[("flush_hard_ms", "0")])?;
+        for secondary in ["n2", "n3"] {
+            cluster.set_for_node(secondary, &PATIENT)?;
+        }
+        cluster.configure(&[]).await?;
         machine::busy(&Tenant::of(cluster).await?).await.context("a busy node")
     });
 }
