@@ -25,7 +25,7 @@ pub struct NodeObservation {
     pub is_nearly_full: bool,
     /// Its disk is full or failing, or a replica there is impaired.
     pub is_impaired: bool,
-    /// It fails its verdict.
+    /// The node fails its verdict.
     pub is_faulty: bool,
 }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 
 /// A flapping link goes down four times in this time.
 const FLAPPING_WATCH: Duration = Duration::from_secs(22);
-/// These rows have 8 MB. Small commits alone would only be slower on a slow link.
+/// The burst has 8 MB. Small commits alone would only be slower on a slow link.
 const BURST_ROWS: usize = 2700;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

@@ -17,7 +17,7 @@ pub struct ReplicaPulse {
     pub is_disk_unwritable: bool,
     /// It is connected to a primary.
     pub is_streaming: bool,
-    /// The highest flush position that it has reported as a standby.
+    /// The highest flush position that the replica has reported as a standby.
     pub flushed: Lsn,
     /// When it last granted a primary a lease.
     pub granted_at: Option<BootTime>,

@@ -42,6 +42,8 @@ struct Witness {
     /// The gate opens a moment after the creation, which is no interruption.
     is_new: bool,
     writable_since_ms: Option<u64>,
+    /// The beginning of a pause of commits that is too short to be an interruption so far.
+    paused_since_ms: Option<u64>,
     gap: Option<OpenGap>,
     untold: VecDeque<Interruption>,
 }
@@ -115,6 +117,12 @@ impl Meter {
         });
     }
 
+    pub fn add_reports(&mut self, reports: Vec<InterruptionReport>) {
+        for (id, report) in reports {
+            self.witnesses.entry(id).or_default().push(report);
+        }
+    }
+
     /// What the map should be told now. It includes what the map has lost or got wrong, so the map follows
     /// whichever node was lost in between.
     pub fn untold(&self, map: &PartitionMap, now_ms: u64) -> Vec<InterruptionReport> {
@@ -169,7 +177,12 @@ impl Witness {
                 self.interrupt(cause, now_ms);
                 self.date_back(now_ms.saturating_sub(waited_ms));
             }
+            Observation::Paused(paused_ms) => {
+                self.see(Observation::Writable, is_member, now_ms);
+                self.paused_since_ms = Some(now_ms.saturating_sub(paused_ms));
+            }
             Observation::Writable => {
+                self.paused_since_ms = None;
                 if self.writable_since_ms.is_none() {
                     // The whole election may have passed between two samples.
                     self.interrupt(InterruptionCause::Failover, now_ms);
@@ -216,6 +229,9 @@ impl Witness {
             is_firsthand,
         });
         gap.interruption.cause = gap.interruption.cause.then(cause);
+        if let Some(since_ms) = self.paused_since_ms.take() {
+            self.date_back(since_ms);
+        }
     }
 
     fn date_back(&mut self, from_ms: u64) {

@@ -124,13 +124,14 @@ impl Measurement {
         let was_suspended = millis_between(std::mem::replace(sampled_at, now), now) > SUSPENDED_MS;
         let verdicts = agent.verdicts();
         let mut silence = self.silence.lock();
-        silence.note_verdicts(&verdicts, agent.patience().as_millis() as u64, now_ms);
         silence.retain(|id| pulses.contains_key(id));
         for (id, pulse) in &pulses {
             if let Some(database) = known.databases.get(id) {
                 silence.note_flush(self.node, database, pulse.flushed, now_ms);
             }
         }
+        let waits = silence.take_waits(&verdicts, agent.patience().as_millis() as u64, now_ms);
+        self.meter.lock().add_reports(waits);
         self.meter.lock().sample_waits(&known, agent.take_awaited(), now_ms);
         self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
             // Like one that is being created, it opens without having been interrupted.
@@ -144,7 +145,6 @@ impl Measurement {
                 is_open: gate.is_some(),
                 is_leased: gate.is_some_and(|gate| gate.is_leased() || agent.has_lease_fallback(database.id)),
                 granted_ago_ms: pulse.and_then(|pulse| pulse.granted_at).map(|at| millis_between(at, now)),
-                silent_ms: silence.duration_ms(database.id, now_ms),
                 is_faulty: verdicts.fault(self.node).is_some(),
                 // The feature's check reads every node's version, so it runs only while a login waits.
                 counts_logins: pulse.is_some_and(|pulse| pulse.backend_wait_ms > 0)

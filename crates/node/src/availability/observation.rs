@@ -17,8 +17,6 @@ pub struct Evidence<'a> {
     pub is_open: bool,
     pub is_leased: bool,
     pub granted_ago_ms: Option<u64>,
-    /// For how long a primary on a faulty node has sent this voter no WAL.
-    pub silent_ms: Option<u64>,
     /// This node fails its verdict.
     pub is_faulty: bool,
     /// Every node can read [`InterruptionCause::NoLogin`].
@@ -30,6 +28,8 @@ pub enum Observation {
     Creating,
     /// The primary is here and can commit.
     Writable,
+    /// Like `Writable`, but commits have paused for this many milliseconds. The pause counts if an interruption follows.
+    Paused(u64),
     /// The primary is here and cannot commit, or one is being elected.
     Blocked(InterruptionCause),
     /// Like `Blocked`, and clients have already waited for this many milliseconds.
@@ -55,6 +55,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         Some(pulse) if evidence.counts_logins && pulse.backend_wait_ms >= BACKEND_WAIT_MS => {
             InterruptionCause::NoLogin
         }
+        Some(pulse) if pulse.commit_pause_ms > 0 => return Observation::Paused(pulse.commit_pause_ms),
         Some(_) => return Observation::Writable,
         // A faulty node's map may be old and its silence its own, so it leaves the measuring to the others.
         None if evidence.is_faulty && !is_primary => {
@@ -70,7 +71,7 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         None => database.interruption_cause(),
     };
     let own_wait_ms = serving.map(|pulse| pulse.commit_pause_ms.max(pulse.backend_wait_ms));
-    match own_wait_ms.max(evidence.silent_ms) {
+    match own_wait_ms {
         None | Some(0) => Observation::Blocked(cause),
         Some(waited_ms) => Observation::BlockedFor(cause, waited_ms),
     }

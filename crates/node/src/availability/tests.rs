@@ -10,6 +10,7 @@ use quorate_model::availability::InterruptionCause::{self, *};
 use quorate_model::availability::{AvailabilityCommand, Interruption};
 use quorate_model::*;
 use quorate_reconfig_agent::agent::ReplicaPulse;
+use std::ops::Range;
 
 const HEARING: Observation = Observation::Following { heard_ago_ms: Some(0), is_streaming: true };
 const SILENT: Observation = Observation::Following { heard_ago_ms: None, is_streaming: false };
@@ -249,24 +250,68 @@ fn a_cause_that_release_0_9_cannot_read_waits_for_the_upgrade() {
 }
 
 #[test]
-fn a_voter_dates_the_fault_of_a_primary_that_only_asks_for_leases() {
-    let verdicts = NodeVerdicts {
-        faults: [(NodeId(1), NodeFault::Outbound(LinkFault::LargePackets))].into(),
-        ..NodeVerdicts::new()
-    };
-    // The second database was idle long before the fault.
-    for (last_wal_ms, from_ms) in [(50_000, 50_000), (1_000, 48_000)] {
-        let mut world = World::new();
-        let mut silence = WalSilence::default();
-        for now_ms in [last_wal_ms, 52_000] {
-            silence.note_flush(NodeId(2), &world.map.databases[&world.app], Lsn(7), now_ms);
+fn a_short_pause_counts_if_it_ends_in_a_failover() {
+    let mut world = World::new();
+    let mut old = world.start(1, 0);
+    world.see(&mut old, &[(0, Observation::Writable), (5_800, Observation::Paused(800))]);
+    world.see(&mut old, &[(5_825, Observation::Blocked(Failover)), (6_400, HEARING)]);
+    let mut new = world.start(2, 0);
+    world.see(&mut new, &[(5_800, HEARING), (6_300, Observation::Writable)]);
+    assert_eq!(world.tell(&mut new, 6_500), [(5_800, Some(6_300), Failover)]);
+    assert_eq!(world.tell(&mut old, 6_500), [(5_000, Some(6_300), Failover)]);
+}
+
+/// Node 1 asks for leases until node 2 is elected, from 53 s to 53.5 s. Returns the recorded beginning.
+fn recorded_beginning(wal_ms: Range<u64>, verdict_ms: Range<u64>) -> u64 {
+    let mut world = World::new();
+    let before = world.map.databases[&world.app].clone();
+    let mut after = before.clone();
+    after.current.primary = before.replicas_on(NodeId(2)).next().unwrap();
+    let change = DatabaseChange::Elect { coordinator: NodeId(2) };
+    world.map.apply(Command::Reconfigure { database: before.id, version: before.version, change }).unwrap();
+    let electing = world.map.databases[&world.app].clone();
+    let mut silence = WalSilence::default();
+    let mut voter = world.start(2, 0);
+    for now_ms in (0..70_000_u64).step_by(100) {
+        let (database, seen) = match now_ms {
+            0..53_000 => (&before, HEARING),
+            53_000..53_500 => (&electing, Observation::Blocked(Failover)),
+            _ => (&after, Observation::Writable),
+        };
+        let mut verdicts = NodeVerdicts::new();
+        if verdict_ms.contains(&now_ms) {
+            verdicts.faults.insert(NodeId(1), NodeFault::Outbound(LinkFault::LargePackets));
         }
-        assert_eq!(silence.duration_ms(world.app, 52_000), None);
-        silence.note_verdicts(&verdicts, 0, 52_000);
-        let electing = Observation::BlockedFor(Failover, silence.duration_ms(world.app, 53_000).unwrap());
-        let mut voter = world.start(2, 0);
-        world.see(&mut voter, &[(52_900, HEARING), (53_000, electing), (53_500, Observation::Writable)]);
-        assert_eq!(world.tell(&mut voter, 54_000), [(from_ms, Some(53_500), Failover)]);
+        silence.note_flush(NodeId(2), database, Lsn(now_ms.clamp(wal_ms.start, wal_ms.end)), now_ms);
+        voter.add_reports(silence.take_waits(&verdicts, 0, now_ms));
+        world.see(&mut voter, &[(now_ms, seen)]);
+    }
+    let recorded = world.tell(&mut voter, 70_000);
+    let from_ms = recorded[0].0;
+    assert_eq!(recorded, [(from_ms, Some(53_500), Failover)]);
+    from_ms
+}
+
+#[test]
+fn the_wait_before_an_election_counts_whenever_the_verdict_comes() {
+    for verdict_ms in [52_000..70_000, 52_000..53_200, 53_200..70_000, 54_000..70_000, 60_000..70_000] {
+        assert_eq!(recorded_beginning(40_000..50_000, verdict_ms), 50_000);
+    }
+}
+
+#[test]
+fn silence_does_not_count_without_a_verdict_near_the_election() {
+    for verdict_ms in [45_000..46_000, 65_000..70_000] {
+        assert_eq!(recorded_beginning(40_000..50_000, verdict_ms), 52_900);
+    }
+}
+
+#[test]
+fn an_idle_database_counts_from_the_verdict_or_the_election() {
+    // The first database was busy long ago, and the second had a single write.
+    for wal_ms in [0..40_000, 49_900..50_000] {
+        assert_eq!(recorded_beginning(wal_ms.clone(), 52_000..70_000), 52_000);
+        assert_eq!(recorded_beginning(wal_ms, 54_000..70_000), 52_900);
     }
 }
 
