@@ -35,6 +35,10 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const VERDICT_INTERVAL: Duration = Duration::from_millis(250);
 /// Must exceed the time that the map needs to elect a leader.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
+/// This limit applies instead while the heartbeats of a majority are missing too.
+const ISOLATED_AFTER: Duration = Duration::from_secs(2);
+/// A node that was isolated hears its verdict again within this time.
+const VERDICT_RETURNS_WITHIN: Duration = Duration::from_secs(3);
 
 /// The texts say who answers and who is missing, if that is the cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,14 +93,40 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     disks.chain(map).collect()
 }
 
-fn decide_readiness(unconfirmed: Duration, reachability: &Reachability) -> Readiness {
+/// What one check leaves for the next.
+struct CheckHistory {
+    confirmed: Instant,
+    held_until: Instant,
+}
+
+impl CheckHistory {
+    fn new(now: Instant) -> CheckHistory {
+        CheckHistory { confirmed: now, held_until: now }
+    }
+
+    /// Whether the node must stay unready. An isolated node loses its verdict, which is no recovery.
+    fn hold(&mut self, was_faulty: bool, was_isolated: bool, began: Instant, now: Instant) -> bool {
+        let is_unconfirmed = now - self.confirmed > CHECK_INTERVAL;
+        if (was_faulty || began < self.held_until) && was_isolated && is_unconfirmed {
+            self.held_until = now + VERDICT_RETURNS_WITHIN;
+        }
+        now < self.held_until
+    }
+}
+
+/// Whether the ring suspects so many nodes that the rest are no majority.
+fn is_isolated(context: &dyn AdminContext) -> bool {
+    2 * context.usable_nodes().len() <= context.map().nodes.len()
+}
+
+fn decide_readiness(is_overdue: bool, reachability: &Reachability) -> Readiness {
     if let Some(advice) = reachability.advice().filter(|_| reachability.is_map_lost()) {
         return Readiness::MapLost(format!(
             "{}; hint: {advice}",
             reachability.shortfall().unwrap_or_default()
         ));
     }
-    if unconfirmed >= CUT_OFF_AFTER && 2 * reachability.answering.len() <= reachability.nodes.len() {
+    if is_overdue && 2 * reachability.answering.len() <= reachability.nodes.len() {
         return Readiness::CutOff(reachability.shortfall());
     }
     Readiness::Serving
@@ -143,9 +173,9 @@ pub fn task(
 ) -> TaskFuture {
     readiness.send_replace(Readiness::Serving);
     Task::new("node.check_readiness").every(CHECK_INTERVAL).until(stop).repeat(
-        (context, readiness, Instant::now()),
-        |(context, readiness, confirmed)| {
-            Box::pin(async move { Ok(NextRun::Within(check(&**context, readiness, confirmed).await)) })
+        (context, readiness, CheckHistory::new(Instant::now())),
+        |(context, readiness, history)| {
+            Box::pin(async move { Ok(NextRun::Within(check(&**context, readiness, history).await)) })
         },
     )
 }
@@ -160,10 +190,10 @@ pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<
 
 #[deprecated(note = "use `task`")]
 pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
-    let mut confirmed = Instant::now();
+    let mut history = CheckHistory::new(Instant::now());
     readiness.send_replace(Readiness::Serving);
     loop {
-        sleep(check(context, readiness, &mut confirmed).await).await;
+        sleep(check(context, readiness, &mut history).await).await;
     }
 }
 
@@ -175,44 +205,54 @@ async fn explain_start(context: &dyn AdminContext, readiness: &watch::Sender<Rea
 async fn check(
     context: &dyn AdminContext,
     readiness: &watch::Sender<Readiness>,
-    confirmed: &mut Instant,
+    history: &mut CheckHistory,
 ) -> Duration {
     let began = Instant::now();
     let by_verdicts = || readiness_by_verdicts(context.node(), &context.verdicts(), &context.map());
-    let mut confirming = pin!(confirm_map(context, confirmed));
+    let mut confirming = pin!(confirm_map(context, history.confirmed));
+    let mut was_isolated = false;
     // On a faulty node the confirmation takes seconds, and a verdict must not wait for it.
-    let by_map = loop {
-        if let Ok(by_map) = timeout(VERDICT_INTERVAL, &mut confirming).await {
-            break by_map;
+    let (by_map, confirmed) = loop {
+        if let Ok(outcome) = timeout(VERDICT_INTERVAL, &mut confirming).await {
+            break outcome;
         }
+        was_isolated |= is_isolated(context);
         let is_serving = *readiness.borrow() == Readiness::Serving;
         if is_serving && let Some(faulty) = by_verdicts() {
             publish(readiness, faulty);
         }
     };
+    history.confirmed = confirmed;
+    was_isolated |= confirmed < began && is_isolated(context);
+    let before = readiness.borrow().clone();
+    let is_held = history.hold(matches!(before, Readiness::Faulty(_)), was_isolated, began, Instant::now());
     let now = match by_map {
-        Readiness::Serving | Readiness::Drained => by_verdicts().unwrap_or(by_map),
+        Readiness::Serving if is_held => by_verdicts().unwrap_or(before),
+        // A verdict knows better why no majority answers.
+        Readiness::Serving | Readiness::Drained | Readiness::CutOff(_) => by_verdicts().unwrap_or(by_map),
         _ => by_map,
     };
     publish(readiness, now);
     CHECK_INTERVAL.saturating_sub(began.elapsed())
 }
 
-async fn confirm_map(context: &dyn AdminContext, confirmed: &mut Instant) -> Readiness {
+/// Also returns when the map was last confirmed.
+async fn confirm_map(context: &dyn AdminContext, mut confirmed: Instant) -> (Readiness, Instant) {
     let asked = Instant::now();
     if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
-        *confirmed = asked;
+        confirmed = asked;
     }
     let unconfirmed = confirmed.elapsed();
     metrics::gauge!(MAP_CONFIRMED).set(unconfirmed.as_secs_f64());
-    let leads = *confirmed == asked && context.raft_role(context.node()) == "leader";
+    let leads = confirmed == asked && context.raft_role(context.node()) == "leader";
     metrics::gauge!(MAP_LEADER).set(u32::from(leads));
-    let reachability =
-        if unconfirmed < CUT_OFF_AFTER { Reachability::default() } else { context.reachability().await };
-    match decide_readiness(unconfirmed, &reachability) {
+    let is_overdue = unconfirmed >= CUT_OFF_AFTER || unconfirmed >= ISOLATED_AFTER && is_isolated(context);
+    let reachability = if is_overdue { context.reachability().await } else { Reachability::default() };
+    let readiness = match decide_readiness(is_overdue, &reachability) {
         Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
         now => now,
-    }
+    };
+    (readiness, confirmed)
 }
 
 /// Logs each change.
@@ -239,7 +279,7 @@ mod tests {
             answering: (1..=answering).map(NodeId).collect(),
             ..Reachability::default()
         };
-        decide_readiness(Duration::from_secs(unconfirmed), &reachability)
+        decide_readiness(Duration::from_secs(unconfirmed) >= CUT_OFF_AFTER, &reachability)
     }
 
     #[test]
@@ -272,6 +312,21 @@ mod tests {
             assert_eq!(readiness_by_verdicts(NodeId(1), &verdicts, &map), None);
             assert!(readiness_by_verdicts(NodeId(2), &verdicts, &map).unwrap().reason(None).is_some());
         }
+    }
+
+    #[test]
+    fn isolation_does_not_end_a_verdict() {
+        let start = Instant::now();
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        let mut history = CheckHistory::new(start);
+        assert!(!history.hold(false, true, at(1), at(2)));
+        assert!(!history.hold(true, false, at(2), at(3)));
+        assert!(history.hold(true, true, at(3), at(6)));
+        assert!(history.hold(false, true, at(6), at(9)));
+        assert!(history.hold(false, false, at(11), at(11)));
+        // A node that only lacks heartbeats confirms its map, and returns.
+        history.confirmed = at(12);
+        assert!(!history.hold(true, true, at(12), at(12)));
     }
 
     #[test]

@@ -15,6 +15,8 @@ use std::time::{Duration, SystemTime};
 
 /// A flapping link goes down four times in this time.
 const FLAPPING_WATCH: Duration = Duration::from_secs(22);
+/// A shorter recovery could lie between two of its failures.
+const FLAPPING_RECOVERY: Duration = Duration::from_secs(8);
 /// The burst has 8 MB. Small commits alone would only be slower on a slow link.
 const BURST_ROWS: usize = 2700;
 
@@ -79,6 +81,8 @@ pub async fn run_trial(
 ) -> anyhow::Result<TrialResult> {
     if fault == PartialFault::FlappingLink {
         times.least = times.least.max(FLAPPING_WATCH);
+        times.lasting = times.lasting.max(FLAPPING_RECOVERY);
+        times.limit = times.limit.max(times.least + 2 * times.lasting);
     }
     let mut cluster = NamespaceCluster::prepare(scratch::for_tests(), Some(fault))?;
     let result = match cluster.start().await {
