@@ -32,6 +32,8 @@ quorate_transport::requests! {
         Tasks { only_problems: bool } as InspectTasks -> NodeTasks => { tasks = Tasks(Extensible(tasks)) },
         /// Probes the other nodes with full-sized packets.
         Links as InspectLinks -> ProbedLinks => Links,
+        /// Whose heartbeats have just arrived.
+        Heartbeats as InspectHeartbeats -> BTreeSet<NodeId> => Heartbeats,
     }
 }
 
@@ -48,6 +50,7 @@ impl Inspection {
             | Inspection::Activity
             | Inspection::Pauses
             | Inspection::StuckSyncs
+            | Inspection::Heartbeats
             | Inspection::Tasks { only_problems: true }
             | Inspection::Arrivals { .. } => Duration::from_secs(1),
             Inspection::Log { .. }
@@ -75,6 +78,7 @@ pub enum Inspected {
     StuckSyncs(BTreeMap<DatabaseId, String>),
     Tasks(Extensible<NodeTasks>),
     Links(ProbedLinks),
+    Heartbeats(BTreeSet<NodeId>),
 }
 
 /// The nodes that one node has probed, each with the link's fault if it has one.

@@ -17,6 +17,7 @@ use quorate_model::{
     PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
+use quorate_reconfig_agent::decide::repair_order::ReplicaFault;
 use quorate_throttle::{Mode, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +111,8 @@ pub struct ClusterSurvey<'a> {
     pub verdicts: &'a NodeVerdicts,
     pub layout: &'a Layout<'a>,
     pub ring: &'a [RingRow],
+    /// The nodes whose heartbeats reach some node. It is empty while the ring suspects nobody.
+    pub heard: &'a BTreeSet<NodeId>,
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
     /// The nodes that have sent their replicas' reports.
     pub reporting: &'a BTreeSet<NodeId>,
@@ -131,6 +134,9 @@ impl ClusterSurvey<'_> {
             return vec![problem(ProblemKind::NodeShutOut)];
         }
         let mut all = Vec::from_iter(self.fault_or_silence(id));
+        if all.is_empty() {
+            all.extend(self.suspect_links(id));
+        }
         all.extend(self.disks.get(&id).into_iter().flatten().filter_map(of_disk));
         if all.iter().any(|kind| matches!(kind, ProblemKind::DiskFailing { .. })) {
             all.retain(|kind| *kind != ProblemKind::DiskSlow);
@@ -158,12 +164,23 @@ impl ClusterSurvey<'_> {
         self.verdicts.fault(node).map(|fault| fault_problem(self.map, node, fault).kind).or(silence)
     }
 
+    /// A node may suspect one that others hear. That points to their link, until a verdict says more.
+    fn suspect_links(&self, reporter: NodeId) -> Vec<ProblemKind> {
+        let suspects = self.ring.iter().filter(|row| row.reported_by == Some(reporter)).map(|row| row.node);
+        suspects
+            .filter(|node| {
+                *node != reporter && self.heard.contains(node) && self.verdicts.fault(*node).is_none()
+            })
+            .map(|node| ProblemKind::LinkSuspect { peer: self.map.name_of(node) })
+            .collect()
+    }
+
     /// Whether a node has sent no reports here, although it runs as far as anyone knows.
     fn is_unseen(&self, node: NodeId) -> bool {
         let is_alive = || self.ring.iter().any(|row| row.node == node && row.state == "alive");
         self.has_majority
             && !self.reporting.contains(&node)
-            && (is_out_of_sight(self.verdicts, self.me, node) || is_alive())
+            && (is_out_of_sight(self.verdicts, self.me, node) || self.heard.contains(&node) || is_alive())
     }
 
     fn faulty_primary_node(&self, database: &Database) -> Option<NodeId> {
@@ -175,6 +192,10 @@ impl ClusterSurvey<'_> {
         let Some(suspected) = self.ring.iter().find(|row| row.node == node && row.state != "alive") else {
             return (!answers).then_some(ProblemKind::NodeUnreachable);
         };
+        if self.heard.contains(&node) {
+            let is_explained = answers || suspected.reported_by == Some(self.me);
+            return (!is_explained).then_some(ProblemKind::NodeUnreachable);
+        }
         if answers && suspected.reported_by.is_some_and(|by| is_out_of_sight(self.verdicts, by, node)) {
             return None;
         }
@@ -295,6 +316,11 @@ impl ClusterSurvey<'_> {
         let report = self.reports.get(&database.current.primary).filter(|report| report.gate.is_open())?;
         let details = &report.details;
         let node = || self.map.name_of(report.node);
+        if let RunState::Impaired(reason) = &report.run
+            && reason.starts_with(ReplicaFault::NoSessions.describe())
+        {
+            return Some(ProblemKind::LoginsRefused { node: node(), reason: reason.clone() });
+        }
         if details.commit_pause_ms >= LONG_WAIT_MS {
             return Some(ProblemKind::CommitsWaiting {
                 seconds: details.commit_pause_ms / 1_000,
@@ -494,13 +520,18 @@ impl ClusterSurvey<'_> {
                 Some(NodeFault::Cut { peer }) => {
                     return Some(format!("the link between {name} and {}", self.map.name_of(peer)));
                 }
-                Some(_) if report.is_some() => return Some(format!("{name} to work reliably")),
-                _ => {}
+                Some(_) => return Some(format!("{name} to work reliably")),
+                None => {}
             }
             let what = match report.map(|report| &report.run) {
                 None => name,
                 Some(run) if run.is_responsive() && run.reason().is_none() => {
-                    format!("the copy on {name} to catch up")
+                    // Either end may be the reason for a missing stream.
+                    let lacks_stream = report.is_some_and(|report| report.streaming.is_none());
+                    match database.primary_node().filter(|node| lacks_stream && *node != replica.node) {
+                        Some(source) => format!("WAL to flow from {} to {name}", self.map.name_of(source)),
+                        None => format!("the copy on {name} to catch up"),
+                    }
                 }
                 Some(run) => format!("the copy on {name} ({})", run.reason().unwrap_or(run.name())),
             };

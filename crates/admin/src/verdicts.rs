@@ -48,7 +48,7 @@ pub(crate) fn fault_problem(map: &PartitionMap, node: NodeId, fault: NodeFault) 
         symptom: format!("{calls} {}", symptom(link)),
         suspects: match link {
             LinkFault::NoAnswer => "firewall, address and cable",
-            LinkFault::LargePackets => "MTU and that of its switch port",
+            LinkFault::LargePackets => "MTU, that of its switch port, and its packet loss",
             LinkFault::Slow => "load, bandwidth and packet loss",
         },
     };
@@ -75,17 +75,22 @@ pub(crate) fn is_out_of_sight(verdicts: &NodeVerdicts, me: NodeId, node: NodeId)
     node != me && (has_faulty_link || is_cut(me, node) || is_cut(node, me))
 }
 
+fn has_fresh_heartbeat(row: &RingRow) -> bool {
+    row.last_heartbeat_ms.is_some_and(|ms| ms < FRESH_HEARTBEAT_MS)
+}
+
+/// The nodes whose heartbeats have just arrived, whoever suspects them.
+pub fn heard_nodes(ring: &[RingRow]) -> BTreeSet<NodeId> {
+    ring.iter().filter(|row| has_fresh_heartbeat(row)).map(|row| row.node).collect()
+}
+
 /// A node without any working call cannot learn its verdict. Heartbeats still show it that the others run.
 pub(crate) fn fault_by_heartbeats(
     me: NodeId,
     ring: &[RingRow],
     answering: &BTreeSet<NodeId>,
 ) -> Option<NodeFault> {
-    let is_heard = |row: &&RingRow| {
-        row.node != me
-            && row.state == "alive"
-            && row.last_heartbeat_ms.is_some_and(|ms| ms < FRESH_HEARTBEAT_MS)
-    };
+    let is_heard = |row: &&RingRow| row.node != me && row.state == "alive" && has_fresh_heartbeat(row);
     let is_alone = answering.iter().all(|node| *node == me);
     (is_alone && ring.iter().filter(is_heard).count() >= 2)
         .then_some(NodeFault::Outbound(LinkFault::NoAnswer))

@@ -78,7 +78,7 @@ fn judge(answers: &[Answer], victim: &str, cut_peer: Option<&str>) -> StatusFind
                 name == node || detail.split(|c: char| !c.is_alphanumeric()).any(|word| word == node)
             };
             let is_wrong = match subject.as_str() {
-                "node" if code == "link_broken" => !mentions(victim),
+                "node" if ["link_broken", "link_suspect"].contains(&code.as_str()) => !mentions(victim),
                 "node" => name != victim || cut_peer.is_some(),
                 // A failover waits for sound nodes for a moment, so only a node's last answer counts.
                 "database" if last.get(asked.as_str()) == Some(after) => {

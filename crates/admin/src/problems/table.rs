@@ -81,7 +81,7 @@ problems! {
         "The node has been silent for {time}, and may be down.",
         "Start its daemon, or check its network with `quorate doctor`.";
     NodeUnreachable = "node_unreachable", Degraded, "unreachable",
-        "The node does not answer calls.",
+        "The node does not answer calls from the node that was asked.",
         "Check its load, and its network with `quorate doctor`.";
     HeartbeatsLost = "heartbeats_lost", Degraded, "suspect",
         "The node answers calls, but its heartbeats do not arrive.",
@@ -89,6 +89,9 @@ problems! {
     NodeLinkFaulty { symptom: String, suspects: &'static str } = "node_link_faulty", Degraded, "faulty",
         "The node's network is faulty: {symptom}.",
         "Check its {suspects}. Then run `quorate doctor`.";
+    LinkSuspect { peer: String } = "link_suspect", Degraded, "link suspect",
+        "The heartbeats of {peer} reach another node, but not {name}.",
+        "Check the path between the two with `quorate doctor`.";
     LinkBroken { peer: String } = "link_broken", Degraded, "standing back",
         "The link between {name} and {peer} is broken. Both machines work, and {name} gives up its votes and primaries.",
         "Check the routes, firewalls and MTU between the two. `SHOW NODES` has the direction.";
@@ -227,6 +230,9 @@ problems! {
     CommitsWaiting { seconds: u64, node: String } = "commits_waiting", Critical, "stalled",
         "Commits have waited for {seconds} s, because no quorum has the WAL of the primary on {node}.",
         "The primary reconnects, and then moves if that can help. If this lasts, run `quorate doctor` and `EXPLAIN FAILOVER {target}`.";
+    LoginsRefused { node: String, reason: String } = "logins_refused", Critical, "stalled",
+        "PostgreSQL on {node} is the primary, and {reason}.",
+        "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
     LoginsWaiting { seconds: u64, node: String } = "logins_waiting", Critical, "stalled",
         "New sessions have waited for {seconds} s, because PostgreSQL on {node} starts no backend.",
         "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
@@ -236,7 +242,7 @@ problems! {
 
     // Replicas.
     PrimaryUnseen { node: String } = "primary_unseen", Degraded, "unknown",
-        "The node that was asked has no report from {node}. The cluster map shows no failover or interruption.",
+        "The node that was asked has no report from the primary on {node}, and cannot tell whether it commits.",
         "Run `quorate status` on another node.";
     CopiesMissing { missing: String } = "copies_missing", Degraded, "open",
         "The database lacks a copy, and waits for {missing}.",

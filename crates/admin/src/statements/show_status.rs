@@ -3,8 +3,8 @@
 use super::StatementSpec;
 use super::show_tasks::{ask_nodes, task_problems};
 use crate::context::AdminContext;
-use crate::fleet::{inspect_nodes, survey};
-use crate::inspection::{InspectPauses, InspectStuckSyncs};
+use crate::fleet::{inspect_node, inspect_nodes, survey};
+use crate::inspection::{InspectHeartbeats, InspectPauses, InspectStuckSyncs};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
@@ -12,7 +12,7 @@ use crate::statement::StatementContext;
 use crate::survey::{ClusterSurvey, of_geo, of_missing_backups};
 use crate::verdicts::{fault_by_heartbeats, fault_problem, present_fault};
 use quorate_fleet::Layout;
-use quorate_model::{NodeFault, PartitionMap, SettingOwner, SqlError};
+use quorate_model::{NodeFault, NodeId, PartitionMap, SettingOwner, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -113,6 +113,16 @@ pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Pr
     Ok(local.into_iter().chain(of_regions).map(|row| row.problem).filter(is_fault).collect())
 }
 
+/// The nodes whose heartbeats reach at least one of the witnesses.
+async fn heard_by(context: &dyn AdminContext, witnesses: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let mut calls = Vec::new();
+    for witness in witnesses {
+        calls.push(inspect_node(context, *witness, InspectHeartbeats));
+    }
+    let answers = futures::future::join_all(calls).await;
+    answers.into_iter().flatten().flatten().collect()
+}
+
 async fn with_survey<T>(
     context: &dyn AdminContext,
     map: &PartitionMap,
@@ -125,6 +135,9 @@ async fn with_survey<T>(
         inspect_nodes(context, InspectStuckSyncs)
     );
     let reporting = BTreeSet::from_iter(reports.keys().copied());
+    let ring = context.ring();
+    let has_suspects = ring.iter().any(|row| row.reported_by.is_some());
+    let heard = if has_suspects { heard_by(context, &reporting).await } else { BTreeSet::new() };
     let verdicts = context.verdicts();
     judge(&ClusterSurvey {
         me: context.node(),
@@ -133,7 +146,8 @@ async fn with_survey<T>(
         map,
         now_ms: context.now_ms(),
         layout: &Layout::of(map, &observations),
-        ring: &context.ring(),
+        ring: &ring,
+        heard: &heard,
         reports: &reports.into_values().flatten().map(|report| (report.replica, report)).collect(),
         disks: &disks,
         throttles: &throttles,

@@ -10,7 +10,7 @@ use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, boolean, int, text};
 use crate::statement::StatementContext;
 use crate::tasks::{NodeTasks, TaskRow};
-use crate::verdicts::{is_out_of_sight, present_fault};
+use crate::verdicts::is_out_of_sight;
 use quorate_model::{NodeId, PartitionMap, SqlError};
 use std::collections::BTreeMap;
 
@@ -62,7 +62,10 @@ pub(super) async fn task_problems(
     let verdicts = context.verdicts();
     let mut missing = missing_reports(map, &reports, known);
     missing.retain(|node| {
-        present_fault(&verdicts, *node).is_none() && !is_out_of_sight(&verdicts, context.node(), *node)
+        let unheard = ProblemKind::LinkSuspect { peer: map.name_of(*node) };
+        verdicts.fault(*node).is_none()
+            && known.iter().all(|problem| problem.kind != unheard)
+            && !is_out_of_sight(&verdicts, context.node(), *node)
     });
     let mut calls = Vec::new();
     for node in &missing {

@@ -30,6 +30,7 @@ pub struct FakeCluster {
     /// The number of upcoming commands that conflict with a coordinator's change to `app`.
     pub conflicts: Mutex<u32>,
     pub now_ms: Mutex<u64>,
+    pub heard: Mutex<BTreeSet<NodeId>>,
     pub verdicts: Mutex<NodeVerdicts>,
 }
 
@@ -61,6 +62,7 @@ impl FakeCluster {
             suspected: Mutex::new(Vec::new()),
             conflicts: Mutex::new(0),
             now_ms: Mutex::new(1_000),
+            heard: Mutex::default(),
             verdicts: Mutex::default(),
         })
     }
@@ -317,9 +319,10 @@ impl AdminContext for FakeCluster {
     async fn inspect(
         &self,
         _: NodeId,
-        _: crate::inspection::Inspection,
+        inspection: crate::inspection::Inspection,
     ) -> Option<crate::inspection::Inspected> {
-        None
+        matches!(inspection, crate::inspection::Inspection::Heartbeats)
+            .then(|| crate::inspection::Inspected::Heartbeats(self.heard.lock().clone()))
     }
 
     fn failpoint(&self, _name: &str, _action: &str) -> Result<(), String> {

@@ -139,3 +139,22 @@ async fn status_names_a_spare_node_that_is_held_out() {
     fail(&port, 4, NodeFault::Flapping);
     assert_eq!(status(&client).await.0, ["n4 node_flapping"]);
 }
+
+#[tokio::test]
+async fn a_suspect_that_another_node_hears_is_not_blamed() {
+    let (port, client) = sound_cluster().await;
+    port.cluster.usable.lock().remove(&NodeId(4));
+    assert_eq!(status(&client).await.0, ["n4 heartbeats_lost"]);
+    port.cluster.heard.lock().extend([NodeId(1), NodeId(4)]);
+    assert_eq!(status(&client).await.0, ["n2 link_suspect"]);
+    port.cluster.usable.lock().insert(NodeId(4));
+    silence(&port, 1);
+    assert_eq!(status(&client).await.0, ["n2 link_suspect", "s.app primary_unseen"]);
+}
+
+#[tokio::test]
+async fn a_primary_that_refuses_sessions_is_no_missing_copy() {
+    let (port, client) = sound_cluster().await;
+    port.cluster.reports.lock()[0].run = RunState::Impaired("it takes no new sessions: no file".to_owned());
+    assert_eq!(status(&client).await.0, ["s.app logins_refused"]);
+}

@@ -6,6 +6,7 @@ use crate::admin::AdminContext;
 use crate::admin::activity::{ActivitySample, compare};
 use crate::admin::history::{ActivityHistory, PERIOD_MS};
 use crate::admin::tasks::NodeTasks;
+use crate::admin::verdicts::heard_nodes;
 use crate::exit_record::ExitRecord;
 use crate::governor::machine;
 use crate::inspection::{
@@ -83,6 +84,7 @@ impl Inspectable for Inspector {
             }
             IncomingInspection::Tasks { only_problems, reply } => reply.with(self.tasks(only_problems)),
             IncomingInspection::Links { reply } => reply.with(self.probe_links().await),
+            IncomingInspection::Heartbeats { reply } => reply.with(heard_nodes(&self.operator.ring())),
             IncomingInspection::Files { reply } => reply.with(self.files().await),
             IncomingInspection::Pauses { reply } => reply.with(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
