@@ -11,7 +11,7 @@ use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::timers::Timers;
 use super::view::ClusterView;
 use quorate_model::{
-    Database, DatabaseChange, EventKind, NodeFault, NodeVerdicts, PartitionMap, Phase, ReplicaId,
+    Database, DatabaseChange, EventKind, LinkFault, NodeFault, NodeVerdicts, PartitionMap, Phase, ReplicaId,
     ReplicaState, RunState, SettingOwner,
 };
 use std::collections::BTreeSet;
@@ -56,6 +56,14 @@ fn is_on_faulty_node(view: &ClusterView<'_>, database: &Database) -> bool {
 /// An orderly stop needs many flushes, and clients would wait for them all.
 fn is_on_faulty_disk(view: &ClusterView<'_>, database: &Database) -> bool {
     view.node_fault(database, database.current.primary) == Some(NodeFault::Disk)
+}
+
+/// The order to stop would wait behind a lost packet, on the connection that all calls share.
+fn loses_large_packets(view: &ClusterView<'_>, database: &Database) -> bool {
+    matches!(
+        view.node_fault(database, database.current.primary),
+        Some(NodeFault::Inbound(LinkFault::LargePackets) | NodeFault::Outbound(LinkFault::LargePackets))
+    )
 }
 
 /// Whether the primary is stalled, or on a node that fails its verdict.
@@ -186,7 +194,8 @@ pub(super) fn next_step(
         let lacks_backends = details.is_some_and(|details| details.backend_wait_ms > details.quorum_wait_ms);
         return switchover.filter(|_| cause == ElectionCause::Stalled && lacks_backends);
     }
-    if switchover.is_some() && !reports_stall(view, database) && !is_on_faulty_disk(view, database) {
+    let would_stop_late = is_on_faulty_disk(view, database) || loses_large_packets(view, database);
+    if switchover.is_some() && !reports_stall(view, database) && !would_stop_late {
         return switchover;
     }
     if !is_marked(database, primary) {
