@@ -25,7 +25,7 @@ const HEALTH_PAUSE: Duration = Duration::from_millis(100);
 const HEALTH_LIMIT: Duration = Duration::from_secs(1);
 /// Clients have recovered while none waits longer than this.
 const STEADY: Duration = Duration::from_millis(1500);
-/// Shorter gaps may be the clients' own pauses.
+/// A gap counts if it exceeds the clients' own pause by this much.
 const INTERRUPTION: Micros = 500_000;
 
 #[derive(Clone)]
@@ -101,12 +101,13 @@ impl Timeline {
         (0..nodes).map(|node| self.longest_at(node, commit, from, until)).fold(of_cluster, Duration::max)
     }
 
-    fn total_without(&self, commits: &[Event], from: Micros, until: Micros) -> Duration {
+    fn total_without(&self, commits: &[Event], pause: Duration, from: Micros, until: Micros) -> Duration {
         let mut times = vec![from];
         times.extend(self.times(None, commits).into_iter().filter(|time| (from..until).contains(time)));
         times.push(until);
         let gaps = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
-        Duration::from_micros(gaps.filter(|gap| *gap >= INTERRUPTION).sum())
+        let shortest = INTERRUPTION + pause.as_micros() as Micros;
+        Duration::from_micros(gaps.filter(|gap| *gap >= shortest).sum())
     }
 }
 
@@ -185,8 +186,8 @@ impl OutageMeter {
             open_sessions: timeline.longest(self.nodes, Event::OpenCommit, from, until),
             new_sessions: timeline.longest(self.nodes, Event::NewCommit, from, until),
             by_node: (0..self.nodes).map(of_node).collect(),
-            without_commits: timeline.total_without(&commits, from, until),
-            without_logins: timeline.total_without(&[Event::NewCommit], from, until),
+            without_commits: timeline.total_without(&commits, COMMIT_PAUSE, from, until),
+            without_logins: timeline.total_without(&[Event::NewCommit], LOGIN_PAUSE, from, until),
         }
     }
 }
