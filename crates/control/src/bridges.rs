@@ -118,8 +118,8 @@ impl GateControl for GateBridge {
         self.gates.find(database)?.uses()
     }
 
-    fn take_slow_login(&self, database: DatabaseId) -> bool {
-        self.gates.find(database).is_some_and(|gate| gate.take_slow_login())
+    fn take_slow_login(&self, database: DatabaseId) -> Option<Duration> {
+        self.gates.find(database)?.take_slow_login()
     }
 
     fn renew_leases(&self) {

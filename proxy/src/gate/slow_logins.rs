@@ -16,8 +16,8 @@ impl Gate {
         *self.login_since.lock() = None;
     }
 
-    /// Whether a login began a while ago and no backend has started since. Each such login is reported once.
-    pub fn take_slow_login(&self) -> bool {
-        self.login_since.lock().take_if(|since| since.elapsed() >= SLOW_LOGIN).is_some()
+    /// The age of a login that began a while ago, if no backend has started since. Each such login is reported once.
+    pub fn take_slow_login(&self) -> Option<Duration> {
+        self.login_since.lock().take_if(|since| since.elapsed() >= SLOW_LOGIN).map(|since| since.elapsed())
     }
 }

@@ -11,15 +11,18 @@ use quorate_tasks::{NextRun, Task, TaskResult};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive bad samples before a disk counts as full. A query that fills it with temporary files frees
 /// them when it fails.
 const CONFIRMING_SAMPLES: u32 = 3;
+/// Those samples end this long after a disk has filled, on average.
+pub(super) const FULL_DETECTION_TIME: Duration = Duration::from_millis(2_500);
 /// A node whose copy of the map has failed for this long misses membership changes, so its replicas count as
 /// impaired.
 const MAP_FAULT_GRACE: Duration = Duration::from_secs(5);
@@ -29,6 +32,10 @@ const HUNG_AFTER_SAMPLES: u32 = 10;
 const SAMPLES_PER_PROBE: u32 = 3;
 /// After a slower probe, the next sample probes again.
 const SLOW_PROBE: Duration = Duration::from_millis(250);
+/// One such flush is slow, but too short for a verdict. A second follows at once, and continues its wait.
+const INCONCLUSIVE_PROBE: Range<Duration> = Duration::from_secs(2)..Duration::from_millis(2_500);
+/// A wanted probe brings a sample forward at most this often.
+const EARLY_SAMPLE_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_FILE: &str = ".write-probe";
 
 /// Overwrites one byte in place and flushes it.
@@ -114,8 +121,12 @@ impl MonitoredDisk {
         }
         let began = Instant::now();
         self.timing.lock().began = Some(began);
-        let written = probe(&self.place.directory);
-        let last = began.elapsed();
+        let mut written = probe(&self.place.directory);
+        let mut last = began.elapsed();
+        if written.is_ok() && INCONCLUSIVE_PROBE.contains(&last) {
+            written = probe(&self.place.directory);
+            last = began.elapsed().saturating_sub(last);
+        }
         *self.timing.lock() = ProbeTiming { began: None, last, is_wanted: last >= SLOW_PROBE };
         self.failed_probes = if written.is_ok() { 0 } else { self.failed_probes.saturating_add(1) };
         if self.failed_probes >= CONFIRMING_SAMPLES { written } else { Ok(()) }
@@ -151,6 +162,8 @@ impl MonitoredDisk {
 pub struct DiskMonitor {
     seen: Mutex<Vec<DiskReport>>,
     timings: Vec<Arc<Mutex<ProbeTiming>>>,
+    wakers: Vec<Arc<Notify>>,
+    woken_at: Mutex<Option<Instant>>,
     map_fault: OnceLock<watch::Receiver<Option<String>>>,
     /// When a caller first saw the current fault.
     map_fault_since: Mutex<Option<Instant>>,
@@ -170,6 +183,8 @@ impl DiskMonitor {
         let disks = Arc::new(DiskMonitor {
             seen: Mutex::new(seen),
             timings: watched.iter().map(|disk| disk.timing.clone()).collect(),
+            wakers: watched.iter().map(|_| Arc::default()).collect(),
+            woken_at: Mutex::default(),
             map_fault: OnceLock::new(),
             map_fault_since: Mutex::default(),
         });
@@ -177,6 +192,7 @@ impl DiskMonitor {
             let task = Task::new("agent.sample_disk")
                 .subject(watched.place.directory.display())
                 .first_run_after(way.every)
+                .on_notify("slow flush", disks.wakers[at].clone())
                 .every(way.every);
             let rounds = DiskRounds {
                 disks: Arc::downgrade(&disks),
@@ -215,10 +231,17 @@ impl DiskMonitor {
         self.timings.iter().map(|timing| timing.lock().wait()).max().unwrap_or_default()
     }
 
-    /// Makes the next sample of each disk a write probe.
+    /// Makes the next sample of each disk a write probe, and brings it forward.
     pub(super) fn probe_soon(&self) {
         for timing in &self.timings {
             timing.lock().is_wanted = true;
+        }
+        // The samples that confirm a full disk keep their distance.
+        let are_healthy = self.seen.lock().iter().all(|disk| disk.state == DiskState::Healthy);
+        let mut woken_at = self.woken_at.lock();
+        if are_healthy && woken_at.is_none_or(|at| at.elapsed() >= EARLY_SAMPLE_INTERVAL) {
+            *woken_at = Some(Instant::now());
+            self.wakers.iter().for_each(|waker| waker.notify_one());
         }
     }
 

@@ -29,9 +29,9 @@ pub trait GateControl: Send + Sync + 'static {
     fn report(&self, database: DatabaseId) -> (GateReport, u32);
     /// A number that changes with every request. `None` while one is in flight.
     fn uses(&self, database: DatabaseId) -> Option<u64>;
-    /// Whether a client has waited for a new backend since the last call.
-    fn take_slow_login(&self, _database: DatabaseId) -> bool {
-        false
+    /// How long ago a client asked for a backend that has not started. Each is reported once.
+    fn take_slow_login(&self, _database: DatabaseId) -> Option<Duration> {
+        None
     }
     /// Asks the ring for lease grants now, because a gate has just opened.
     fn renew_leases(&self);

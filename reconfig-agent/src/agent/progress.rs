@@ -61,8 +61,10 @@ impl Agent {
             self.0.host.probe_disks();
         }
         let instance = replica.instance.real();
-        if let Some(instance) = instance.filter(|_| self.gates().take_slow_login(record.id)) {
-            instance.probe_login();
+        if let Some(instance) = instance
+            && let Some(age) = self.gates().take_slow_login(record.id)
+        {
+            instance.probe_login(age);
         }
         let sample = ProgressSample {
             configuration: &record.current,
@@ -71,6 +73,7 @@ impl Agent {
             disconnected: self.0.upstreams.disconnected(record.id),
             flush_wait: waits.flush,
             backend_wait: waits.backend,
+            refused_for: instance.map_or(Duration::ZERO, Instance::refused_for),
         };
         let is_excused = |excess: Duration| {
             let is_open = matches!(self.gates().report(record.id).0, GateReport::Open(_));

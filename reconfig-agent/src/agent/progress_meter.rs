@@ -30,6 +30,8 @@ pub struct ProgressSample<'a> {
     pub disconnected: BTreeSet<ReplicaId>,
     pub flush_wait: Duration,
     pub backend_wait: Duration,
+    /// Refused logins count as a wait. They make the primary impaired and not stalled, because it can stop in order.
+    pub refused_for: Duration,
 }
 
 /// See the fields of [`quorate_model::ReplicaDetails`].
@@ -126,7 +128,7 @@ impl ProgressMeter {
         self.reading = ProgressReading {
             quorum_wait_ms: replication_wait.max(sample.flush_wait).as_millis() as u64,
             commit_pause_ms: pause.max(sample.flush_wait).as_millis() as u64,
-            backend_wait_ms: sample.backend_wait.as_millis() as u64,
+            backend_wait_ms: sample.backend_wait.max(sample.refused_for).as_millis() as u64,
             // One sample proves nothing, because the daemon may just have been suspended.
             is_stalled: is_overdue && self.was_overdue,
         };
@@ -233,6 +235,7 @@ mod tests {
         received: fn(u64) -> Option<u64>,
         flush_wait: fn(u64) -> u64,
         backend_wait: fn(u64) -> u64,
+        refused_for: fn(u64) -> u64,
         is_connected: bool,
         is_reachable: bool,
         is_excused: bool,
@@ -254,6 +257,7 @@ mod tests {
         received: |_| Some(0),
         flush_wait: |_| 0,
         backend_wait: |_| 0,
+        refused_for: |_| 0,
         is_connected: true,
         is_reachable: true,
         is_excused: false,
@@ -276,6 +280,7 @@ mod tests {
                 disconnected: voters.into_iter().filter(|_| !trial.is_connected).collect(),
                 flush_wait: Duration::from_millis((trial.flush_wait)(ms)),
                 backend_wait: Duration::from_millis((trial.backend_wait)(ms)),
+                refused_for: Duration::from_millis((trial.refused_for)(ms)),
             };
             meter.observe(&sample, now, |_| trial.is_excused);
             for check in meter.take_due_checks(now) {
@@ -364,6 +369,8 @@ mod tests {
     fn local_waits_stall_unless_a_single_sample_shows_them() {
         assert_eq!(run(Trial { flush_wait: |ms| ms, ..IDLE }).stalled_at, Some(2_750));
         assert_eq!(run(Trial { backend_wait: |ms| ms, ..IDLE }).stalled_at, Some(2_750));
+        let refusing = run(Trial { refused_for: |_| 9_000, ..IDLE });
+        assert_eq!((refusing.last.backend_wait_ms, refusing.stalled_at), (9_000, None));
         let suspended = Trial { backend_wait: |ms| if ms == 5_000 { ms } else { 0 }, ..IDLE };
         assert_eq!(run(suspended).stalled_at, None);
     }

@@ -2,11 +2,13 @@
 //! second, so it costs no query.
 
 use super::Agent;
-use crate::instance::PostmasterState;
+use super::disk::FULL_DETECTION_TIME;
+use crate::instance::{Instance, PostmasterState};
 use quorate_clock::BootTime;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DatabaseId, Lsn, ReplicaId};
+use quorate_model::{DatabaseId, DiskState, Lsn, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaPulse {
@@ -37,7 +39,9 @@ impl Agent {
 
     /// Of each database's newest replica on this node.
     pub fn pulses(&self) -> BTreeMap<DatabaseId, ReplicaPulse> {
-        let is_disk_unwritable = replica_disk(&self.0.host.disks()).is_some_and(|d| d.state.is_unwritable());
+        let disks = self.0.host.disks();
+        let is_disk_unwritable = replica_disk(&disks).is_some_and(|disk| disk.state.is_unwritable());
+        let is_disk_full = replica_disk(&disks).is_some_and(|disk| disk.state == DiskState::Full);
         let mut pulses = BTreeMap::new();
         for replica in self.replicas() {
             let runs = matches!(*replica.instance.process().borrow(), PostmasterState::Running { .. });
@@ -49,6 +53,10 @@ impl Agent {
                 if leads { self.0.upstreams.followers(replica.database) } else { BTreeSet::new() };
             let tunnel = replica.downstream.status();
             let progress = replica.progress_reading();
+            // Commits have failed since before the full disk was confirmed.
+            let full_for = if leads && is_disk_full { FULL_DETECTION_TIME } else { Duration::ZERO };
+            // A postmaster that refuses logins may end before the meter's next sample.
+            let refused_for = replica.instance.real().map_or(Duration::ZERO, Instance::refused_for);
             let pulse = ReplicaPulse {
                 leads,
                 followers,
@@ -57,8 +65,8 @@ impl Agent {
                 flushed: tunnel.acknowledged,
                 granted_at,
                 quorum_wait_ms: progress.quorum_wait_ms,
-                commit_pause_ms: progress.commit_pause_ms,
-                backend_wait_ms: progress.backend_wait_ms,
+                commit_pause_ms: progress.commit_pause_ms.max(full_for.as_millis() as u64),
+                backend_wait_ms: progress.backend_wait_ms.max(refused_for.as_millis() as u64),
             };
             pulses.insert(replica.database, pulse);
         }

@@ -160,9 +160,17 @@ fn successor_of_impaired(
     database: &Database,
     progress: &TermProgress,
 ) -> Option<(ReplicaId, String)> {
-    /// The least time between such switchovers, in case they do not help.
+    /// The longest pause between such moves, in case they do not help.
     const REST_MS: u64 = 10_000;
-    let rests = view.now_ms.saturating_sub(progress.entered_ms) < REST_MS;
+    let run = view.report(database.current.primary).map(|report| &report.run);
+    let rest_ms = match (&database.phase, run) {
+        // The coordinator paces these switchovers. The first waits only until the report is of this phase.
+        (Phase::Stable, Some(RunState::Impaired(_))) => {
+            progress.rests_until_ms.saturating_sub(progress.entered_ms).max(view.timers.report_stale)
+        }
+        _ => REST_MS,
+    };
+    let rests = view.now_ms.saturating_sub(progress.entered_ms) < rest_ms.min(REST_MS);
     let found = repair::successor(view, database).filter(|_| database.phase == Phase::Stable);
     let found = found.or_else(|| successor_by_reports(view, database).filter(|_| !rests))?;
     view.may_move_primary(database).then_some(found)

@@ -158,6 +158,8 @@ struct Inner {
     storage_failure: Mutex<Option<String>>,
     /// The error with which the instance keeps refusing the probe's new sessions.
     refusal: Mutex<Option<String>>,
+    /// Since when logins fail. It outlives the postmaster, so that the interruption can be dated.
+    refused_since: Mutex<Option<std::time::Instant>>,
     /// Why the latest start did not get as far as PostgreSQL.
     launch_error: Mutex<Option<String>>,
     tunnel: OnceLock<Arc<StandbyStatus>>,
@@ -210,6 +212,7 @@ impl Instance {
             postmaster: Mutex::new(None),
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),
+            refused_since: Mutex::new(None),
             launch_error: Mutex::new(None),
             tunnel: OnceLock::new(),
             wal_source: OnceLock::new(),

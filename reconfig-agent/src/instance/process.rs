@@ -79,7 +79,8 @@ pub struct ProbeExchange {
     pub flush_since: Option<Instant>,
     /// Since when the probe has tried to log in, over all its attempts.
     pub login_since: Option<Instant>,
-    pub is_login_wanted: bool,
+    /// Since when a client has got no backend. The probe's next login clears it.
+    pub client_login_since: Option<Instant>,
     pub is_overloaded: bool,
 }
 
@@ -227,6 +228,7 @@ enum Never {}
 
 async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Never {
     let pid = postmaster.pid;
+    *inner.refused_since.lock() = None;
     let asked = Asked::new(pid);
     let first =
         waiting("the first connection", Box::pin(startup_probe::first_session(inner, pid, &asked))).await;
@@ -258,14 +260,15 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
             }
             spawn_once("instance.admit_roles", admit_new_roles(inner.clone()));
         }
-        if login_probed.elapsed() >= LOGIN_INTERVAL
-            && std::mem::take(&mut postmaster.probe.lock().is_login_wanted)
-        {
+        if login_probed.elapsed() >= LOGIN_INTERVAL && postmaster.probe.lock().client_login_since.is_some() {
             login_probed = Instant::now();
             session = None;
         }
+        let mut client_wait = Duration::ZERO;
         if session.is_none() {
-            postmaster.probe.lock().login_since.get_or_insert_with(Instant::now);
+            let mut probe = postmaster.probe.lock();
+            probe.login_since.get_or_insert_with(Instant::now);
+            client_wait = probe.client_login_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         }
         let is_stopped = postmaster.is_stopped();
         let answer = match is_stopped {
@@ -283,7 +286,11 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
             Some(Err(refusal)) => (None, Some(refusal.clone())),
             None => (None, None),
         };
-        refused_since = refusal.is_some().then(|| refused_since.unwrap_or_else(Instant::now));
+        let is_refused = refusal.is_some() || postmaster.failure.get().is_some();
+        // A client that failed before the previous login of the probe had a reason of its own.
+        let first_refused = Instant::now() - client_wait.min(LOGIN_INTERVAL);
+        refused_since = refused_since.or(Some(first_refused)).filter(|_| is_refused);
+        *inner.refused_since.lock() = refused_since;
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
         *inner.refusal.lock() = refusal.filter(|_| lasts);
         let flush_since = match (progress, &session) {

@@ -7,7 +7,7 @@ use super::{Instance, orphan};
 use quorate_model::Lsn;
 use rustix::process::Signal;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What a primary's latest probe has found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,10 +35,15 @@ impl Instance {
         }
     }
 
-    /// Makes the probe log in anew, because a client's login is slow.
-    pub(crate) fn probe_login(&self) {
+    /// How long the latest postmaster has refused logins, including the daemon's.
+    pub(crate) fn refused_for(&self) -> Duration {
+        self.inner.refused_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Makes the probe log in anew, because a client's login of this age is slow or has failed.
+    pub(crate) fn probe_login(&self, age: Duration) {
         if let Some(postmaster) = self.running_postmaster() {
-            postmaster.probe.lock().is_login_wanted = true;
+            postmaster.probe.lock().client_login_since.get_or_insert(Instant::now() - age);
         }
     }
 

@@ -234,7 +234,7 @@ problems! {
         "PostgreSQL on {node} is the primary, and {reason}.",
         "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
     LoginsWaiting { seconds: u64, node: String } = "logins_waiting", Critical, "stalled",
-        "New sessions have waited for {seconds} s, because PostgreSQL on {node} starts no backend.",
+        "New sessions have waited or failed for {seconds} s, because PostgreSQL on {node} starts no backend.",
         "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
     ReadOnly { missing: String } = "read_only", Critical, "read-only",
         "The database is read-only until it has a secondary. It waits for {missing}.",

@@ -69,6 +69,15 @@ fn a_primary_whose_disk_is_full_hands_over_to_one_that_works() {
     world.run_until("whole", |w| w.is_whole() && !nodes(w).contains(&NodeId(1)));
 }
 
+#[test]
+fn a_new_primary_whose_disk_fills_hands_over_without_a_long_rest() {
+    let mut world = World::new(3);
+    let begin = world.now;
+    world.full.insert(NodeId(1));
+    world.run_until("switching", |w| matches!(w.db().phase, Phase::Switching { .. }));
+    assert!(world.now - begin < 3_000, "{} ms", world.now - begin);
+}
+
 /// No replica is better than another, so the primary does not rotate and nothing is dropped.
 #[test]
 fn where_all_disks_are_full_everything_stays_until_there_is_room() {
