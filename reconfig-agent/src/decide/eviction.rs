@@ -2,7 +2,7 @@
 //!
 //! Its unsent WAL would win an ordinary election. So the map first marks it as down, and elections leave a marked
 //! primary out if they can. The mark outlives the coordinator. While the other replicas could not commit by themselves,
-//! the primary stays and serves what it can.
+//! the primary stays and serves what it can, unless a switchover helps that keeps it as a voter.
 
 use super::decision::{Decision, EventDraft};
 use super::loss::is_down;
@@ -165,6 +165,13 @@ fn switchover_target(view: &ClusterView<'_>, database: &Database) -> Option<Repl
         .filter(|to| commits && is_able(view, database, *to) && can_lead(view, database, *to))
 }
 
+/// Whether the primary is at one end of a cut, and the replica at neither. Both ends reach such a successor, so the
+/// former primary can be its voter, and the other end can serve its clients and repair its replica.
+fn is_outside_cut(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let fault = view.node_fault(database, database.current.primary);
+    matches!(fault, Some(NodeFault::Cut { peer }) if database.node_of(replica) != Some(peer))
+}
+
 /// The next step in moving the primary, or the candidate of a promotion.
 pub(super) fn next_step(
     view: &ClusterView<'_>,
@@ -186,13 +193,16 @@ pub(super) fn next_step(
         };
         Decision::Propose { change, note }
     };
-    let switchover = switchover_target(view, database)
-        .map(|to| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(to) }, Some(to)));
+    let target = switchover_target(view, database);
+    let switchover =
+        target.map(|to| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(to) }, Some(to)));
     let details = view.report(primary).map(|report| &report.details);
     if !can_others_take_over(view, database, progress) {
         // A switchover restarts an instance that starts no backends, and keeps it as the voter that commits need.
         let lacks_backends = details.is_some_and(|details| details.backend_wait_ms > details.quorum_wait_ms);
-        return switchover.filter(|_| cause == ElectionCause::Stalled && lacks_backends);
+        let needs_restart = cause == ElectionCause::Stalled && lacks_backends;
+        let avoids_cut = target.is_some_and(|to| is_outside_cut(view, database, to));
+        return switchover.filter(|_| needs_restart || avoids_cut);
     }
     let would_stop_late = is_on_faulty_disk(view, database) || loses_large_packets(view, database);
     if switchover.is_some() && !reports_stall(view, database) && !would_stop_late {

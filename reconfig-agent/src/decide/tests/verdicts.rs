@@ -129,6 +129,21 @@ fn a_primary_that_commits_leaves_a_faulty_node_by_a_switchover() {
 }
 
 #[test]
+fn a_primary_leaves_a_cut_for_its_only_voter_unless_that_is_the_other_end() {
+    for (peer, moves) in [(NodeId(3), true), (NodeId(2), false)] {
+        let mut world = settled(3);
+        world.lose_node(3);
+        world.run_for(3_000);
+        world.verdicts.faults.insert(NodeId(1), NodeFault::Cut { peer });
+        world.step();
+        assert_eq!(matches!(world.db().phase, Phase::Switching { .. }), moves);
+        world.run_until("stable", |w| w.db().phase == Phase::Stable);
+        assert_eq!(world.db().primary_node() == Some(NodeId(2)), moves);
+        assert!(world.commit());
+    }
+}
+
+#[test]
 fn a_faulty_node_votes_only_while_commits_need_it() {
     let mut world = settled(3);
     let faulty = replica_on(&world, 3);
