@@ -7,6 +7,8 @@
 pub mod bridges;
 mod verdicts;
 
+pub use verdicts::VerdictService;
+
 use bridges::{EvidenceBridge, GateBridge, LeaseBridge, MapBridge};
 use quorate_model::sleep::WakeCause;
 use quorate_model::{Command, NodeRecord};
@@ -23,7 +25,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
-use verdicts::VerdictParts;
 
 /// Pause between attempts to reach the map at the start.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
@@ -44,18 +45,19 @@ pub struct Platform {
 
 /// Returns when the map is current and the agent runs. Cancelled by `stop`.
 pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
-    start_after_crashes(platform, 0, stop).await
+    let Platform { map, peers, ring, timers, .. } = &platform;
+    let verdicts = VerdictService::start(map.clone(), peers.clone(), ring.clone(), timers, &stop);
+    start_with_verdicts(platform, verdicts, stop).await
 }
 
-/// Like [`start`], when so many daemons in a row have crashed here soon after their start.
-pub async fn start_after_crashes(
+/// Like [`start`], for a caller that has already needed the verdicts in its own wait for the map.
+pub async fn start_with_verdicts(
     platform: Platform,
-    early_crashes: u32,
+    verdicts: VerdictService,
     stop: CancellationToken,
 ) -> anyhow::Result<Agent> {
     let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = platform;
     let node = record.id;
-    let patience_ms = timers.patience();
     // State from before the restart is not trusted until the map is current (safety:closed-after-start).
     wait_for_map(&map, &stop).await?;
     tracing::info!(%node, "the partition map is current");
@@ -82,8 +84,7 @@ pub async fn start_after_crashes(
     let waker = agent.clone();
     gates.set_waker(Box::new(move |database| waker.request_wake(database, WakeCause::Use)));
     agent.serve(coordinator.clone());
-    VerdictParts { map, peers, ring, agent: agent.clone(), coordinator, patience_ms, early_crashes }
-        .start(&stop);
+    verdicts.attach(agent.clone(), coordinator);
     // The ring grants and asks for leases from here on.
     let _ = leases.0.set(agent.clone());
     Ok(agent)

@@ -17,7 +17,7 @@ const CALM: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LeaderFitness {
     Failed,
-    /// It passes its verdict, but is one end of a cut pair.
+    /// The node passes its verdict, but is one end of a cut pair.
     MissesPeer,
     Sound,
 }

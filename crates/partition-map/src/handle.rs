@@ -260,13 +260,13 @@ impl MapHandle {
         self.0.failed.send_if_modified(|failed| failed.update(&verdicts, Instant::now()));
     }
 
-    /// The age of the log's flush that is under way, or the duration of one that has just ended. It is zero while the
-    /// map is idle.
+    /// The age of the log's flush that is under way, or the duration of one that has just ended. The wait is zero
+    /// while the map is idle.
     pub fn flush_wait(&self) -> Duration {
         self.0.run.borrow().as_ref().map_or(Duration::ZERO, |run| run.log.flush_wait())
     }
 
-    /// The index of the last entry in this node's map. It is `None` while the copy is unusable.
+    /// The index of the last entry in this node's map, or `None` while the copy is unusable.
     pub fn applied_index(&self) -> Option<u64> {
         let applied = *self.0.applied.borrow();
         let is_usable = self.0.fault.borrow().is_none();

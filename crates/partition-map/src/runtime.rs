@@ -1,7 +1,7 @@
 //! Tokio for openraft, with a longer limit on its requests.
 //!
 //! openraft drops a vote's request before the leader's lease would end, which is too soon for a voter with a slow disk.
-//! Its limit on an append is too short for a slow link.
+//! openraft's limit on an append is too short for a slow link.
 //! With this runtime, [`crate::network`] decides every request's deadline.
 
 use crate::transfer::LONGEST_TRANSFER;

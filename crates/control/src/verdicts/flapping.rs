@@ -30,7 +30,7 @@ pub(super) struct FlapHistory(BTreeMap<NodeId, FlapRecord>);
 #[derive(Default)]
 struct FlapRecord {
     points: u32,
-    /// It is `None` for an absence.
+    /// An absence has no fault.
     fault: Option<NodeFault>,
     failed_at_ms: u64,
 }

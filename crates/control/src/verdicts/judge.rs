@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const BROKEN_AFTER_MS: u64 = 1_750;
 /// If one end of a broken link is faulty, its other links have shown that by then.
 const CUT_AFTER_MS: u64 = 2_500;
-/// That takes longer if only new connections fail, in one direction.
+/// A faulty end takes longer to show if only new connections fail, in one direction.
 pub(super) const ONE_WAY_CUT_AFTER_MS: u64 = 5_000;
 /// One slow flush is reported for a shorter time.
 const SLOW_DISK_AFTER_MS: u64 = 1_500;

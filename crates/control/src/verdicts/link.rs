@@ -15,7 +15,7 @@ const NEAR_MS: u64 = 5;
 pub(super) const SLOW_PADDING_MS: u64 = 60;
 /// A round trip that has grown by this much is spent in a queue.
 const SLOW_QUEUE_MS: u64 = 400;
-/// These count the slow ones among the last eight probes.
+/// A link is unsteady, or slow, once so many of its last eight probes were slow.
 const UNSTEADY_PROBES: u32 = 2;
 const SLOW_PROBES: u32 = 4;
 
@@ -28,7 +28,7 @@ pub(super) enum ProbeOutcome {
     },
     /// Only a new connection has answered.
     AnsweredAnew,
-    /// The peer is starting or stopping.
+    /// The peer has only just started, or is stopping.
     Refused,
     Failed(LinkFault),
 }
@@ -40,7 +40,7 @@ pub(super) struct LinkHistory {
     waited_ms: Option<u64>,
     fault: Option<LinkFault>,
     unsteady_ms: u64,
-    /// Each of the last probes has a bit.
+    /// The mask has one bit for each of the last eight probes.
     slow_probes: u8,
     is_slow: bool,
     fastest_ms: Option<u64>,

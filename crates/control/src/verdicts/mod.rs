@@ -1,4 +1,5 @@
-//! Gives each node one verdict, from what the nodes observe of each other. It needs no leader and no write to the map.
+//! Gives each node one verdict, from what the nodes observe of each other. A verdict needs no leader and no write to
+//! the map.
 //!
 //! Only `probe` and `task` read a clock or use the network.
 
@@ -13,4 +14,4 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use task::VerdictParts;
+pub use task::VerdictService;

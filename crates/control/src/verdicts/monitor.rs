@@ -40,7 +40,7 @@ pub(super) struct OwnSample {
 pub(super) struct ProbePlan {
     pub is_padded: bool,
     pub tries_new_connection: bool,
-    /// Each deadline grows by this much.
+    /// The probe's deadlines grow by this much.
     pub extra_ms: u64,
 }
 
@@ -62,14 +62,14 @@ impl Heard {
     }
 }
 
-/// Its times count from its creation.
+/// The monitor's times count from its creation.
 #[derive(Default)]
 pub(super) struct VerdictMonitor {
     own: Observation,
     patience_ms: u64,
     members: Vec<NodeId>,
     neighbours: BTreeSet<NodeId>,
-    /// Each is probed until the given time.
+    /// A node in doubt is probed until the given time.
     doubted: BTreeMap<NodeId, u64>,
     probed: BTreeMap<NodeId, ProbedPeer>,
     heard: BTreeMap<NodeId, Heard>,
@@ -77,6 +77,7 @@ pub(super) struct VerdictMonitor {
     samples: VecDeque<OwnSample>,
     flaps: FlapHistory,
     early_crashes: u32,
+    has_heard_peer: bool,
 }
 
 impl VerdictMonitor {
@@ -99,6 +100,11 @@ impl VerdictMonitor {
         self.members = members;
     }
 
+    /// Whether any observation has arrived, even of a node that is not known as a member.
+    pub fn has_heard_peer(&self) -> bool {
+        self.has_heard_peer
+    }
+
     pub fn probed(&self) -> Vec<NodeId> {
         self.probed.keys().copied().collect()
     }
@@ -118,7 +124,7 @@ impl VerdictMonitor {
         let is_urgent = self.has_new_failure(to, now_ms);
         let is_quiet = self.is_quiet(now_ms);
         let round = PROBES_PER_TURN * self.probed.len() as u64;
-        // Each node begins with its successor, so that the probes of one peer are spread over the round.
+        // A node begins with its successor, so that the probes of one peer are spread over the round.
         let earlier = self.probed.keys().filter(|node| (**node < me, **node) < (to < me, to)).count();
         let turn = PROBES_PER_TURN * earlier as u64;
         let Some(peer) = self.probed.get_mut(&to) else { return ProbePlan::default() };
@@ -170,6 +176,7 @@ impl VerdictMonitor {
     }
 
     pub fn hear(&mut self, news: Vec<Observation>, now_ms: u64) {
+        self.has_heard_peer |= !news.is_empty();
         for observation in news {
             let node = observation.node;
             if let Some(known) = self.heard.get(&node) {
@@ -231,8 +238,8 @@ impl VerdictMonitor {
         verdicts
     }
 
-    /// Each node counts other faults, and only a node itself knows its crashes. So all adopt the holds on which the leader
-    /// acts, and those that nodes put on themselves.
+    /// The nodes' counts of faults differ, and only a node itself knows its crashes. So all adopt the holds on which
+    /// the leader acts, and those that nodes put on themselves.
     fn share_holds(&mut self, faults: &mut BTreeMap<NodeId, NodeFault>, leader: Option<NodeId>, now_ms: u64) {
         let flapping = faults.iter().filter(|(_, fault)| **fault == NodeFault::Flapping);
         self.own.held_out = flapping.map(|(node, _)| *node).collect();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 const ON_EACH_SIDE: usize = 3;
 
-/// Returns the nearest nodes among the sorted `members`. These also probe each other, so they can show that they work.
+/// Returns the nearest nodes among the sorted `members`. Neighbours also probe each other, which shows that they work.
 pub(super) fn neighbours(node: NodeId, members: &[NodeId]) -> BTreeSet<NodeId> {
     let Ok(position) = members.binary_search(&node) else { return BTreeSet::new() };
     let count = members.len();

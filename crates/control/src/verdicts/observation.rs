@@ -20,23 +20,23 @@ pub(super) enum LinkState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Observation {
     pub node: NodeId,
-    /// Each start of a daemon has another.
+    /// The incarnation changes with every start of the daemon.
     pub incarnation: u64,
-    /// It orders the observations of one incarnation.
+    /// The sequence number orders the observations of one incarnation.
     pub sequence: u64,
     pub age_ms: u64,
-    /// Nodes that are absent, starting or stopping are left out.
+    /// Nodes that are absent or refuse probes are left out.
     pub links: BTreeMap<NodeId, LinkState>,
     /// The daemon has recently waited this long for a processor, at least twice.
     pub peak_delay_ms: u64,
     pub peak_flush_ms: u64,
-    /// Its flushes have been slow for this long.
+    /// The node's flushes have been slow for this long.
     pub slow_disk_ms: u64,
-    /// It is `None` while the map's store has failed, because the node then asks the others.
+    /// The index is `None` while the node starts or its map's store has failed, because a lag is then no fault.
     pub map_index: Option<u64>,
-    /// Its map has stood still behind another node's for this long.
+    /// The node's map has stood still behind another node's for this long.
     pub stale_map_ms: u64,
-    /// These nodes stay out by its own count of their faults, or of its crashes.
+    /// The observer holds nodes out for their repeated faults, and itself for its crashes.
     pub held_out: BTreeSet<NodeId>,
 }
 
@@ -49,7 +49,7 @@ impl Observation {
         faulty.map(|(peer, _)| *peer)
     }
 
-    /// Whether it could lead to a verdict.
+    /// Whether the observation could lead to a verdict.
     pub fn shows_trouble(&self) -> bool {
         const USUAL_MAP_LAG_MS: u64 = 1_000;
         self.faulty_links().next().is_some()

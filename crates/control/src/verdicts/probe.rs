@@ -18,7 +18,7 @@ const NEW_CONNECTION_DEADLINE: Duration = Duration::from_secs(1);
 const SMALL_DEADLINE: Duration = Duration::from_millis(250);
 /// A connection for sessions gets longer, because its end aborts their transactions.
 const SESSIONS_DEADLINE: Duration = Duration::from_millis(500);
-/// This is an empty list. Its answer is never padded.
+/// An empty list of observations never gets a padded answer.
 const NO_NEWS: &[u8] = &[0];
 
 pub(super) struct Prober {

@@ -6,35 +6,58 @@ use quorate_model::{Feature, NodeId, NodeVerdicts, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::Coordinator;
+use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::Ring;
 use quorate_tasks::{KeyedTasks, NextRun, Task, TaskFuture};
 use quorate_transport::{PeerNetwork, Service};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) struct VerdictParts {
-    pub map: MapHandle,
-    pub peers: Arc<dyn PeerNetwork>,
-    pub ring: Ring,
-    pub agent: Agent,
-    pub coordinator: Coordinator,
-    pub patience_ms: u64,
-    pub early_crashes: u32,
+/// A node's share in the verdicts. The service starts before the map is read, because a leader that this node cannot
+/// call makes way only after a verdict.
+pub struct VerdictService {
+    prober: Arc<Prober>,
+    running: Arc<OnceLock<RunningParts>>,
 }
 
-impl VerdictParts {
-    pub fn start(self, stop: &CancellationToken) {
-        let mut monitor = VerdictMonitor::new(self.peers.me(), quorate_clock::boot_now(), self.patience_ms);
-        monitor.set_early_crashes(self.early_crashes);
+/// The parts that start once the map is current.
+struct RunningParts {
+    agent: Agent,
+    coordinator: Coordinator,
+}
+
+impl VerdictService {
+    pub fn start(
+        map: MapHandle,
+        peers: Arc<dyn PeerNetwork>,
+        ring: Ring,
+        timers: &Timers,
+        stop: &CancellationToken,
+    ) -> VerdictService {
+        let monitor = VerdictMonitor::new(peers.me(), quorate_clock::boot_now(), timers.patience());
         let prober = Arc::new(Prober::new(monitor, stop.clone()));
-        self.peers.register(Service::Probe, prober.clone());
-        let mut map = self.map.watch();
-        map.mark_changed();
-        let lost = self.peers.on_lost();
-        let state = VerdictTask { parts: self, prober, map, lost, probes: KeyedTasks::default(), due_ms: 0 };
+        peers.register(Service::Probe, prober.clone());
+        let running = Arc::new(OnceLock::new());
+        let mut map_changes = map.watch();
+        map_changes.mark_changed();
+        let lost = peers.on_lost();
+        let state = VerdictTask {
+            map,
+            peers,
+            ring,
+            running: running.clone(),
+            prober: prober.clone(),
+            map_changes,
+            lost,
+            probes: KeyedTasks::default(),
+            due_ms: 0,
+            has_found_cluster: false,
+            published: Arc::default(),
+        };
         Task::new("control.judge_nodes")
             .every(Duration::from_millis(TICK_MS))
             .until(stop)
@@ -45,33 +68,63 @@ impl VerdictParts {
                 })
             })
             .spawn();
+        VerdictService { prober, running }
+    }
+
+    /// Records that so many daemons in a row have crashed here soon after their start.
+    pub fn set_early_crashes(&self, count: u32) {
+        self.prober.monitor.lock().set_early_crashes(count);
+    }
+
+    pub(crate) fn attach(self, agent: Agent, coordinator: Coordinator) {
+        self.running.get_or_init(|| RunningParts { agent, coordinator });
     }
 }
 
 struct VerdictTask {
-    parts: VerdictParts,
+    map: MapHandle,
+    peers: Arc<dyn PeerNetwork>,
+    ring: Ring,
+    running: Arc<OnceLock<RunningParts>>,
     prober: Arc<Prober>,
-    map: watch::Receiver<Arc<PartitionMap>>,
+    map_changes: watch::Receiver<Arc<PartitionMap>>,
     lost: broadcast::Receiver<NodeId>,
     probes: KeyedTasks<NodeId>,
     due_ms: u64,
+    /// The first node of a cold start has nobody to judge, and could only blame itself.
+    has_found_cluster: bool,
+    published: Arc<NodeVerdicts>,
 }
 
 impl VerdictTask {
     fn tick(&mut self) {
         let now_ms = self.prober.now_ms();
-        let VerdictParts { map, peers, ring, agent, .. } = &self.parts;
+        let map = &self.map;
+        let peers = &self.peers;
+        let ring = &self.ring;
+        let agent = self.running.get().map(|parts| &parts.agent);
+        let replica_flush = agent.map_or(Duration::ZERO, Agent::flush_wait);
         let sample = OwnSample {
             delay_ms: now_ms.saturating_sub(self.due_ms),
-            flush_ms: map.flush_wait().max(agent.flush_wait()).as_millis() as u64,
-            has_waiting_commits: agent.has_waiting_commits(),
-            map_index: map.applied_index(),
+            flush_ms: map.flush_wait().max(replica_flush).as_millis() as u64,
+            has_waiting_commits: agent.is_some_and(Agent::has_waiting_commits),
+            map_index: map.applied_index().filter(|_| agent.is_some()),
             leader: map.leadership().borrow().leader,
         };
         self.due_ms = now_ms + TICK_MS;
         let mut monitor = self.prober.monitor.lock();
-        if self.map.has_changed().unwrap_or(false) {
-            monitor.set_members(members(&self.map.borrow_and_update()));
+        self.has_found_cluster |= agent.is_some() || sample.leader.is_some() || monitor.has_heard_peer();
+        if !self.has_found_cluster {
+            return;
+        }
+        let me = peers.me();
+        let is_in_own_map = self.map_changes.borrow().nodes.contains_key(&me);
+        if is_in_own_map && self.map_changes.has_changed().unwrap_or(false) {
+            monitor.set_members(members(&self.map_changes.borrow_and_update()));
+        } else if !is_in_own_map && monitor.has_heard_peer() {
+            // A node that has lost its map is still a witness. A peer's probe proves that all nodes can take part.
+            let known: BTreeSet<NodeId> = peers.nodes().into_iter().chain([me]).collect();
+            monitor.set_members(Vec::from_iter(known));
         }
         while let Ok(node) = self.lost.try_recv() {
             if !ring.is_suspect(node) {
@@ -82,15 +135,20 @@ impl VerdictTask {
         let probed = monitor.probed();
         let needs_flush_timing = monitor.needs_flush_timing(now_ms);
         drop(monitor);
-        if needs_flush_timing {
+        if needs_flush_timing && let Some(agent) = agent {
             agent.probe_disks();
         }
         self.probes.sync(probed, |to| probe_task(self.prober.clone(), peers.clone(), *to));
         self.publish(verdicts);
+        if let Some(parts) = self.running.get()
+            && parts.coordinator.verdicts() != self.published
+        {
+            parts.coordinator.set_verdicts(self.published.clone());
+        }
     }
 
-    fn publish(&self, verdicts: NodeVerdicts) {
-        let before = self.parts.coordinator.verdicts();
+    fn publish(&mut self, verdicts: NodeVerdicts) {
+        let before = self.published.clone();
         if *before == verdicts {
             return;
         }
@@ -102,9 +160,8 @@ impl VerdictTask {
         for node in before.faults.keys().filter(|node| verdicts.fault(**node).is_none()) {
             tracing::info!(%node, "the verdict against the node has ended");
         }
-        let verdicts = Arc::new(verdicts);
-        self.parts.map.set_verdicts(verdicts.clone());
-        self.parts.coordinator.set_verdicts(verdicts);
+        self.published = Arc::new(verdicts);
+        self.map.set_verdicts(self.published.clone());
     }
 }
 

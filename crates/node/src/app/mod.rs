@@ -260,6 +260,8 @@ impl App {
         let AdminService { node, map, ring, peers, serving, .. } = self.operator.as_ref();
         let node = *node;
         let gates = Gates::new();
+        let verdicts =
+            control::VerdictService::start(map.clone(), peers.clone(), ring.clone(), &plan.timers, &stop);
         control::wait_for_map(map, &stop).await?;
         facts::add_users(&users, &mut facts);
         let host_config = HostConfig {
@@ -284,7 +286,8 @@ impl App {
             host: PostgresHost::new(host_config, peers.clone()),
         };
         let early_crashes = crate::early_crashes::count_start(&plan.data_dir, &stop).await;
-        let agent = control::start_after_crashes(platform, early_crashes, stop.clone()).await?;
+        verdicts.set_early_crashes(early_crashes);
+        let agent = control::start_with_verdicts(platform, verdicts, stop.clone()).await?;
         let environment = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let backed_up = BackupParts {

@@ -20,7 +20,7 @@ const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 const NEVER_MS: u64 = 1_000_000;
 
-/// Each of these strikes the first node.
+/// A harm strikes the first node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Harm {
     Nothing,
