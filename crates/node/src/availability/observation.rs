@@ -71,7 +71,10 @@ pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Observati
         None => database.interruption_cause(),
     };
     let own_wait_ms = serving.map(|pulse| pulse.commit_pause_ms.max(pulse.backend_wait_ms));
-    match own_wait_ms {
+    // A postmaster may refuse logins and end between two samples.
+    let ended = evidence.pulse.filter(|_| is_primary);
+    let refused_ms = ended.map(|pulse| pulse.backend_wait_ms.min(BACKEND_WAIT_MS));
+    match own_wait_ms.or(refused_ms) {
         None | Some(0) => Observation::Blocked(cause),
         Some(waited_ms) => Observation::BlockedFor(cause, waited_ms),
     }
