@@ -221,7 +221,12 @@ pub fn only_voter_is_divergent(bounds: &WriteBounds) -> Vec<WriteAction> {
         WriteAction::Suspect(NodeId(OLD.0)),
     ];
     steps.extend(lose_node_of(OTHER));
-    let may = |action: &WriteAction| keeps_power_off(action) && respects_isolation(action, &[OLD].into());
+    // Isolation stops only orders, and the last write must stay on the former primary alone.
+    let may = |action: &WriteAction| {
+        *action != WriteAction::Ship(OLD, NEW)
+            && keeps_power_off(action)
+            && respects_isolation(action, &[OLD].into())
+    };
     let steps = extend_until(bounds, steps, may, |state| state.replicas[&NEW].fencing.leading.is_some());
     extend_until(bounds, steps, keeps_power_off, is_old_divergent)
 }
