@@ -19,9 +19,9 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(1);
 const SLOW_FLUSH: Duration = Duration::from_millis(250);
 /// A primary gets this much longer while its processes wait for a processor.
 const STARVED_GRACE: Duration = Duration::from_secs(10);
-/// It gets this much longer while most nodes are slow.
+/// A primary gets this much longer while most nodes are slow.
 const OVERLOAD_GRACE: Duration = Duration::from_secs(30);
-/// It gets this much longer before it opens, because its standbys first change their timeline.
+/// A primary gets this much longer before it opens, because its standbys first change their timeline.
 const CLOSED_GRACE: Duration = Duration::from_secs(3);
 
 impl Agent {

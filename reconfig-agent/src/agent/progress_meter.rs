@@ -56,7 +56,7 @@ pub struct DueCheck {
 pub enum TunnelCheckOutcome {
     /// The standby waits for WAL, and has received so many bytes.
     Ready(u64),
-    /// Its node has not answered an urgent check, although a majority works. The coordinator knows if it is down.
+    /// The standby's node has missed an urgent check, although a majority works. The coordinator knows if it is down.
     Unreachable,
     Inconclusive,
 }
@@ -67,7 +67,7 @@ struct StandbyWindow {
     acknowledged: Lsn,
     /// The standby could have had this much at that time.
     goal: Lsn,
-    /// It is `None` while a check is under way.
+    /// The time of the next check, or `None` while one is under way.
     check_at: Option<Instant>,
     /// The time of the last check and the bytes received until then, if the standby was ready.
     received: Option<(Instant, u64)>,

@@ -21,7 +21,7 @@ impl Agent {
         let due = replica.state().repairs.due(&context);
         let Some(step) = due else { return Ok(()) };
         let _changing = replica.changing.lock().await;
-        // It may have recovered, or been elected, during the wait for the lock.
+        // The replica may have recovered, or been elected, during the wait for the lock.
         let is_current = replica.state().check_epoch(replica.id, database.epoch).is_ok();
         if !is_current || fault_of(replica) != Some(fault) {
             return Ok(());

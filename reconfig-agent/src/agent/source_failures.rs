@@ -31,7 +31,7 @@ impl CopySourceError {
         if error.contains("Input/output error") {
             return Some(Self::Unreadable);
         }
-        // These come from timing or load, and any primary would raise them.
+        // The errors below come from timing or load, and any primary would raise them.
         let is_passing = ["replication slot", "requested WAL segment", "canceling"]
             .iter()
             .any(|text| error.contains(text));

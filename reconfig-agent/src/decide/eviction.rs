@@ -1,8 +1,8 @@
 //! Moves a primary that still answers, but is stalled or on a node that fails its verdict.
 //!
-//! Its unsent WAL would win an ordinary election. So the map first marks it as down, and elections leave a marked
-//! primary out if they can. The mark outlives the coordinator. While the other replicas could not commit by themselves,
-//! the primary stays and serves what it can, unless a switchover helps that keeps it as a voter.
+//! The primary's unsent WAL would win an ordinary election. So the map first marks it as down, and elections leave a
+//! marked primary out if they can. The mark outlives the coordinator. While the other replicas could not commit by
+//! themselves, the primary stays and serves what it can, unless a switchover helps that keeps it as a voter.
 
 use super::decision::{Decision, EventDraft};
 use super::loss::is_down;

@@ -183,7 +183,7 @@ fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> 
 /// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
 /// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
 ///
-/// That longest wait does not count the time in which a start is queued or advances, except for a secondary that
+/// The longest wait does not count the time in which a start is queued or advances, except for a secondary that
 /// commits do not need: clients would wait for nothing, and it joins when it runs. An incumbent that they do not need
 /// is excused only for its time in the queue, because a crash recovery can take far longer than a promotion.
 pub(super) fn awaited(
@@ -287,7 +287,7 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     {
         return restart(format!("candidate {candidate} stopped: {why}"));
     }
-    // Its node restarts a hung instance only after a fence.
+    // The candidate's node restarts a hung instance only after a fence.
     let is_hung = view.report(candidate).is_some_and(|report| report.run == RunState::Hung);
     if is_hung
         && view.unhealthy_for(database, candidate) >= view.timers.report_stale + view.overload_patience()

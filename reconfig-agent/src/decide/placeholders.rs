@@ -161,7 +161,7 @@ fn choose_repair(
     if is_under_way {
         return None;
     }
-    // Its report may concern the history of an earlier candidate.
+    // A replica's report may concern the history of an earlier candidate.
     let is_confirmed = |r: ReplicaId| {
         progress.divergent.contains(&r)
             || is_stuck(view, database, r)

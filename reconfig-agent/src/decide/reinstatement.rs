@@ -31,7 +31,8 @@ fn reinstate(
     let position = |replica: ReplicaId| progress.fences.get(&replica).and_then(|fenced| fenced.position);
     let count_again = DatabaseChange::MarkReplica { replica: member, state: ReplicaState::Up };
     if let ReplicaState::Incomplete { floor } = record.state {
-        // It has either its former WAL or a later epoch row, and the fence keeps it so (safety:rewound-past-floor).
+        // The member has either its former WAL or a later epoch row, and the fence keeps it so
+        // (safety:rewound-past-floor).
         let end = position(member)?;
         return (end == floor || end.epoch.term() > floor.epoch.term()).then_some(count_again);
     }

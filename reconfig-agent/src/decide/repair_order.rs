@@ -75,15 +75,15 @@ pub enum RepairStep {
 /// What a replica's node knows besides the fault.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RepairContext {
-    /// It follows a primary in this region.
+    /// The replica follows a primary in this region.
     pub has_tunnel: bool,
-    /// It counts in a configuration in force.
+    /// The replica counts in a configuration in force.
     pub is_member: bool,
     /// Other replicas have confirmed the primary's last change of voters, and the link to the primary works.
     pub has_sound_source: bool,
-    /// It was the primary, and an election is under way.
+    /// The replica was the primary, and an election is under way.
     pub is_awaited: bool,
-    /// Its disk is full or its major is missing.
+    /// The replica's disk is full or its major is missing.
     pub cannot_start: bool,
     pub is_overloaded: bool,
     pub patience: Duration,
@@ -111,7 +111,7 @@ fn next_repair(
         NoAnswer => true,
         _ if context.cannot_start => false,
         NoStream => context.has_sound_source,
-        // It still acknowledges commits, which it could not do after a restart that fails.
+        // A member still acknowledges commits, which it could not do after a restart that fails.
         NoSessions => !context.is_member,
         NoFlush | NoReplay => true,
     };

@@ -48,7 +48,7 @@ impl Paths {
         files::remove_tree(&self.original())
     }
 
-    /// It may be repeated after a crash at any step. Blocking.
+    /// The restore may be repeated after a crash at any step. Blocking.
     fn restore_original(&self, user: &OsUser) -> Result<(), InstanceError> {
         let kept = self.original().join("data");
         if is_present(&kept)? {
