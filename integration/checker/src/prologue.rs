@@ -211,6 +211,13 @@ pub fn member_is_set_aside(bounds: &WriteBounds) -> Vec<WriteAction> {
     extend_until(bounds, candidate_loses_its_voter(bounds), keeps_power_off, is_there)
 }
 
+/// Continues [`member_is_set_aside`]: the candidate's node is lost, with the other copy of the acknowledged write.
+pub fn only_member_set_aside_has_it(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = member_is_set_aside(bounds);
+    steps.extend(lose_node_of(NEW));
+    steps
+}
+
 /// Of two replicas, the former primary is divergent, and is the candidate's only voter. The third node is lost.
 pub fn only_voter_is_divergent(bounds: &WriteBounds) -> Vec<WriteAction> {
     let mut steps = vec![

@@ -26,6 +26,7 @@ const TESTED_END: SearchEnd = SearchEnd::States(20_000_000);
 const LEASES: &str = "leases";
 const REGIONS: &str = "regions";
 const LAST_COPY: &str = "the last copy";
+const DIVERGENT_VOTER: &str = "a divergent voter";
 
 /// The smaller models, which `make test` checks.
 pub const QUICK_MODELS: [&str; 9] = [
@@ -36,7 +37,7 @@ pub const QUICK_MODELS: [&str; 9] = [
     "sleep of two copies",
     LAST_COPY,
     "two of three",
-    "a divergent voter",
+    DIVERGENT_VOTER,
     REGIONS,
 ];
 
@@ -134,6 +135,7 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
     let divergent_voter = |name, bounds: WriteBounds| {
         begun(name, begin(WriteBounds { voters: 1, copies: 2, ..bounds }, prologue::only_voter_is_divergent))
     };
+    let with_fault = |kind| WriteBounds { kinds: [kind].into(), ..two_of_three(1 + some) };
     let without_successor = WriteBounds { gone: Some(NodeId(2)), elections: 3, ..two_of_three(some) };
     vec![
         ("failover", WriteBounds { faults: 1 + most, elections: 1 + some, ..quiet() }, Vec::new()),
@@ -217,23 +219,16 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
         begun("an old record", old_record(1 + some)),
         begun(LAST_COPY, last_copy()),
         without_voter("two of three", two_of_three(0)),
-        without_voter("two of three with a fault", two_of_three(1 + some)),
+        without_voter("two of three with a crash", with_fault(ModelFault::Crash)),
+        without_voter("two of three with a new leader", with_fault(ModelFault::Depose)),
         without_voter("the third returns", WriteBounds { gone: None, ..two_of_three(some) }),
         without_voter("a rebuild in place", rebuilt_in_place(some)),
-        divergent_voter("a divergent voter", two_of_three(0)),
+        divergent_voter(DIVERGENT_VOTER, two_of_three(0)),
         divergent_voter("a divergent voter with a fault", two_of_three(1 + some)),
         divergent_voter("a dropped voter", rebuilt_in_place(1 + some)),
         begun("a lost successor", begin(without_successor, prologue::successor_is_lost)),
-        begun("a stuck voter", stuck_voter()),
-        without_voter(
-            "a member is reinstated",
-            WriteBounds {
-                gone: None,
-                quorum_lost: true,
-                kinds: [ModelFault::Suspect].into(),
-                ..rebuilt_in_place(1)
-            },
-        ),
+        begun("a stuck voter", begin(stuck_voter(some), prologue::third_node_is_lost)),
+        begun("a member is reinstated", reinstated_member(some)),
         ("a stalled primary", WriteBounds { stalls: true, faults: some, ..quiet() }, Vec::new()),
     ]
 }
@@ -265,11 +260,25 @@ fn rebuilt_in_place(more_faults: u8) -> WriteBounds {
 }
 
 /// One voter is gone for good, and the other needs a rebuild.
-fn stuck_voter() -> Start {
-    begin(
-        WriteBounds { stuck: Some(ReplicaId(2)), writes: 1, ..rebuilt_in_place(0) },
-        prologue::third_node_is_lost,
-    )
+fn stuck_voter(more_elections: u8) -> WriteBounds {
+    WriteBounds {
+        stuck: Some(ReplicaId(2)),
+        writes: 1,
+        elections: 1 + more_elections,
+        faults: 1,
+        ..rebuilt_in_place(0)
+    }
+}
+
+/// The candidate is gone for good and the third node returns, so recovery needs the member that was set aside.
+fn reinstated_member(more_faults: u8) -> Start {
+    let bounds = WriteBounds {
+        gone: Some(NodeId(2)),
+        quorum_lost: true,
+        built: 0,
+        ..rebuilt_in_place(1 + more_faults)
+    };
+    begin(bounds, prologue::only_member_set_aside_has_it)
 }
 
 /// Four replicas, one of them a learner, with leases.
@@ -394,6 +403,8 @@ pub fn checks(
         let properties = invariants::properties(bounds.leases).iter().map(|p| p.name).collect();
         let heal_one_in = match name {
             LAST_COPY => HEAL_LAST_COPY_ONE_IN,
+            // This model has too few states for a sample.
+            DIVERGENT_VOTER => 1,
             _ if bounds.gone.is_some() => HEAL_WITHOUT_NODE_ONE_IN,
             _ => HEAL_ONE_IN,
         };
@@ -489,7 +500,10 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
             begun(begin(two_of_three(0), prologue::candidate_loses_its_voter), 0)
         }
         "never rebuild in place" => begun(begin(rebuilt_in_place(0), prologue::candidate_loses_its_voter), 1),
-        "ignore a request for a rebuild" => begun(stuck_voter(), 1),
+        "ignore a request for a rebuild" => {
+            let bounds = WriteBounds { writes: 0, elections: 0, ..stuck_voter(0) };
+            begun(begin(bounds, prologue::third_node_is_lost), 1)
+        }
         "cover by a dropped member" => {
             let bounds = WriteBounds { gone: None, built: 0, kinds: suspect.kinds, ..rebuilt_in_place(1) };
             begun(begin(bounds, prologue::member_is_set_aside), 0)

@@ -1,13 +1,13 @@
 //! Liveness: without further faults, the database recovers (safety:eventual-recovery).
 //!
 //! The check ends all faults, except that a node may be gone for good, and always takes the first enabled action,
-//! until the database is stable and open.
+//! until the database is stable and open, and has a voter that can acknowledge commits.
 //! It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
 
 use super::state::WritesState;
 use super::{WriteAction, WriteBounds, WritesModel};
 use crate::decisions::Decisions;
-use quorate_model::{GateReport, Phase};
+use quorate_model::{GateReport, Phase, ReplicaId};
 use stateright::Model;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::Ordering;
@@ -15,9 +15,12 @@ use std::sync::atomic::Ordering;
 /// The step limit: ten times the longest recovery observed.
 const STEPS: usize = 600;
 
-fn is_recovered(state: &WritesState) -> bool {
+fn is_recovered(bounds: &WriteBounds, state: &WritesState) -> bool {
     let Some(record) = state.map.database() else { return false };
+    let can_acknowledge =
+        |voter: &ReplicaId| Some(*voter) != bounds.stuck && record.node_of(*voter) != bounds.gone;
     record.phase == Phase::Stable
+        && record.current.voters.iter().any(can_acknowledge)
         // Commits must also work again after a forced recovery.
         && !record.is_read_only()
         && state.replicas.get(&record.current.primary).is_some_and(|r| {
@@ -37,7 +40,8 @@ impl WritesModel {
             return true;
         }
         self.healed.fetch_add(1, Ordering::Relaxed);
-        walk(&self.bounds, self.decisions, state.clone(), |_| true, is_recovered).is_some()
+        walk(&self.bounds, self.decisions, state.clone(), |_| true, |state| is_recovered(&self.bounds, state))
+            .is_some()
     }
 }
 
