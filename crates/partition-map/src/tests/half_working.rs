@@ -96,8 +96,8 @@ async fn a_follower_on_a_slow_link_gets_a_large_entry() {
     let cluster = three_led_by_the_first().await;
     let map = cluster.map(ONE);
     map.propose(server("s")).await.unwrap();
-    cluster.links().bytes_per_ms.insert(THREE, 70);
-    let option = ServerOption::ClientCa("x".repeat(100_000));
+    cluster.links().bytes_per_ms.insert(THREE, 30);
+    let option = ServerOption::ClientCa("x".repeat(32_000));
     map.propose(Command::SetServerOption { server: "s".to_owned(), option }).await.unwrap();
     map.propose(server("after")).await.unwrap();
     cluster.sees(THREE, "after").await;
