@@ -93,6 +93,14 @@ struct Sender {
     next: Option<(u64, SimSyncNames)>,
 }
 
+impl Sender {
+    fn reload_if_due(&mut self, now_ms: u64) {
+        if let Some((_, names)) = self.next.take_if(|(at, _)| *at <= now_ms) {
+            self.view = names;
+        }
+    }
+}
+
 impl SimServer {
     pub fn new(
         (node, database, replica): (NodeId, DatabaseId, ReplicaId),
@@ -237,6 +245,7 @@ impl SimServer {
         let mut state = self.state();
         state.names = names.clone();
         for sender in state.senders.values_mut() {
+            sender.reload_if_due(now);
             let at = now + self.conditions.below(RELOAD_MS);
             sender.next = Some((at, names.clone()));
         }
@@ -258,12 +267,9 @@ impl SimServer {
         let mut state = self.state();
         let Some(sender) = state.senders.get_mut(&id) else { return };
         sender.flush = sender.flush.max(flush);
-        let (by, view) = {
-            if let Some((_, names)) = sender.next.take_if(|(at, _)| *at <= now) {
-                sender.view = names;
-            }
-            (sender.replica, sender.view.clone())
-        };
+        sender.reload_if_due(now);
+        let by = sender.replica;
+        let view = sender.view.clone();
         let anybody = self.conditions.plant == Some(PlantedBug::CountsAnybody);
         if !anybody && !view.names.contains(&by) {
             return;
