@@ -266,11 +266,9 @@ impl MapHandle {
         self.0.run.borrow().as_ref().map_or(Duration::ZERO, |run| run.log.flush_wait())
     }
 
-    /// The index of the last entry in this node's map, or `None` while the copy is unusable.
+    /// The index of the last entry in this node's map, which stands still while the store has failed.
     pub fn applied_index(&self) -> Option<u64> {
-        let applied = *self.0.applied.borrow();
-        let is_usable = self.0.fault.borrow().is_none();
-        applied.filter(|_| is_usable).map(|id| id.index)
+        self.0.applied.borrow().map(|id| id.index)
     }
 
     /// `leader`, `follower`, `learner` or `unknown`.

@@ -32,7 +32,7 @@ pub(super) struct Observation {
     pub peak_flush_ms: u64,
     /// The node's flushes have been slow for this long.
     pub slow_disk_ms: u64,
-    /// The index is `None` while the node starts or its map's store has failed, because a lag is then no fault.
+    /// A node has no index until it has read the map at its start.
     pub map_index: Option<u64>,
     /// The node's map has stood still behind another node's for this long.
     pub stale_map_ms: u64,
