@@ -5,6 +5,7 @@ use super::election::{ElectionInput, ElectionResult};
 use super::loss::{is_divergent, is_down};
 use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
 use super::progress::{ElectionCause, TermProgress, Trigger};
+use super::repair_order::is_path_sound;
 use super::view::{ClusterView, ReplicaHealth};
 use super::{election, eviction, operations, ownership, placeholders, recovery, reinstatement, switchover};
 use quorate_model::{
@@ -123,8 +124,30 @@ fn choose(view: &ClusterView<'_>, progress: &TermProgress, ballot: &ElectionInpu
         ElectionResult::Elected(_) if is_early && database.copies().any(may_yet_reply) => {
             ElectionResult::Wait
         }
+        ElectionResult::Elected(elected) => {
+            ElectionResult::Elected(with_reachable_voters(view, ballot, elected.primary).unwrap_or(elected))
+        }
         outcome => outcome,
     }
+}
+
+/// Gives the winner only voters that its WAL can reach, if there are any. Like a divergent replica, one behind a broken
+/// link still helps to cover.
+fn with_reachable_voters(
+    view: &ClusterView<'_>,
+    ballot: &ElectionInput<'_>,
+    winner: ReplicaId,
+) -> Option<quorate_model::Configuration> {
+    let database = ballot.database;
+    let home = database.node_of(winner)?;
+    let is_unreachable = |replica: &ReplicaId| {
+        database
+            .node_of(*replica)
+            .is_some_and(|node| node != home && !is_path_sound(view.verdicts, home, node))
+    };
+    let mut cannot_follow = ballot.divergent.clone();
+    cannot_follow.extend(database.copies().filter(is_unreachable));
+    election::choose_without(&ElectionInput { divergent: &cannot_follow, ..*ballot }, &BTreeSet::new())
 }
 
 /// Whether the primary has stopped in order, for a switch to the other region.
