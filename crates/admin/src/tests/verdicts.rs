@@ -129,6 +129,10 @@ async fn a_failed_node_is_no_target() {
     let rows = client.query("SHOW NODES", &[]).await.unwrap();
     let verdicts: Vec<&str> = rows.iter().map(|row| row.get("verdict")).collect();
     assert_eq!(verdicts, ["ok", "ok", "disk", "flapping"]);
+    port.cluster.disks.lock().values_mut().for_each(|disks| {
+        disks[0].total_bytes = 100 << 30;
+        disks[0].free_bytes = 90 << 30;
+    });
     client.batch_execute("CREATE DATABASE s.second").await.unwrap();
     assert_eq!(port.cluster.map().database_named("s", "second").unwrap().replicas.len(), 2);
 }

@@ -50,6 +50,17 @@ fn candidate_with_divergent_voter() -> (World, ReplicaId) {
     (world, former)
 }
 
+/// The former primary has discarded its own WAL, and has received none from the candidate.
+fn candidate_lost_after_rewind() -> (World, ReplicaId) {
+    let (mut world, former) = candidate_without_voter();
+    world.run_until("incomplete", |w| w.db().is_barred(former));
+    let rewound = world.replicas.get_mut(&former).unwrap();
+    rewound.position.lsn.0 -= 500;
+    rewound.run = RunState::Running;
+    world.lose_node(2);
+    (world, former)
+}
+
 /// Runs until a commit succeeds, and returns the only voter.
 fn voter_after(world: &mut World, limit_ms: u64) -> ReplicaId {
     let began = world.now;
@@ -112,9 +123,7 @@ fn a_change_that_loses_its_voter_takes_the_removed_one_back() {
 
 #[test]
 fn an_incomplete_member_completes_no_cover() {
-    let (mut world, former) = candidate_without_voter();
-    world.run_until("incomplete", |w| w.db().is_barred(former));
-    world.lose_node(2);
+    let (mut world, _) = candidate_lost_after_rewind();
     world.down.remove(&NodeId(3));
     world.run_until("quorum lost", |w| matches!(w.db().phase, Phase::QuorumLost { .. }));
     world.down.clear();
@@ -123,9 +132,7 @@ fn an_incomplete_member_completes_no_cover() {
 
 #[test]
 fn an_incomplete_member_counts_only_once_the_loss_is_recorded() {
-    let (mut world, former) = candidate_without_voter();
-    world.run_until("incomplete", |w| w.db().is_barred(former));
-    world.lose_node(2);
+    let (mut world, former) = candidate_lost_after_rewind();
     world.run_until("quorum lost", |w| matches!(w.db().phase, Phase::QuorumLost { .. }));
     force(&mut world, None).unwrap();
     world.run_until("complete", |w| !w.db().is_barred(former));
