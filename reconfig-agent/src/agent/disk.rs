@@ -21,7 +21,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive bad samples before a disk counts as full. A query that fills it with temporary files frees
 /// them when it fails.
 const CONFIRMING_SAMPLES: u32 = 3;
-/// Those samples end this long after a disk has filled, on average.
+/// A full disk is confirmed this long after it has filled, on average.
 pub(super) const FULL_DETECTION_TIME: Duration = Duration::from_millis(2_500);
 /// A node whose copy of the map has failed for this long misses membership changes, so its replicas count as
 /// impaired.

@@ -71,9 +71,9 @@ struct StandbyWindow {
     check_at: Option<Instant>,
     /// The time of the last check and the bytes received until then, if the standby was ready.
     received: Option<(Instant, u64)>,
-    /// So many checks in a row found it ready, with too little WAL between them.
+    /// The number of consecutive checks that found the standby ready, with too little WAL between them.
     ready_checks: u32,
-    /// So many checks in a row found it unreachable.
+    /// The number of consecutive checks that found the standby unreachable.
     failed_checks: u32,
 }
 

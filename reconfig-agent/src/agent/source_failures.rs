@@ -52,7 +52,7 @@ impl CopySourceError {
 
 struct Failing {
     error: CopySourceError,
-    /// So many attempts in a row have ended with this error.
+    /// The number of consecutive attempts that ended with this error.
     alike: u32,
     attempts: u32,
     at: Instant,

@@ -51,7 +51,7 @@ pub struct PacketFilter {
     rule: FilterRule,
     /// When a narrow link is free again, inwards and outwards.
     busy_until: [u64; 2],
-    /// It has dropped or delayed something.
+    /// The filter has dropped or delayed something.
     pub took_effect: bool,
 }
 

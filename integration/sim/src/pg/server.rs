@@ -70,7 +70,7 @@ pub struct SimServer {
     rows: [tokio::sync::Mutex<()>; KEYS],
     /// All its processes are stopped (SIGSTOP).
     pub frozen: watch::Sender<bool>,
-    /// Its walreceiver alone is stopped, until the server exits.
+    /// Only the walreceiver is stopped, until the server exits.
     pub receiver_hangs: AtomicBool,
     /// Cancelled when a shutdown begins, which ends all waits for the quorum.
     pub stopping: CancellationToken,
