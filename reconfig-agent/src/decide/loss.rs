@@ -1,7 +1,7 @@
 //! Classifies unavailable replicas, from briefly down to beyond repair.
 
 use super::view::{ClusterView, ReplicaHealth};
-use super::{allocation, rewind};
+use super::{free_nodes, rewind};
 use quorate_model::{Database, NodeFault, ReplicaId, ReplicaState, RunState};
 
 /// A stored mark counts once this coordinator has itself seen the loss for this fraction of `replace_after`.
@@ -64,7 +64,7 @@ fn is_worth_keeping(view: &ClusterView<'_>, database: &Database, replica: Replic
     }
     let other_nodes =
         database.copies().filter(|r| *r != replica).filter_map(|r| database.node_of(r)).collect();
-    allocation::possible_node(view, database, &other_nodes).is_none()
+    free_nodes::possible_node(view, database, &other_nodes).is_none()
 }
 
 /// Whether a replica is beyond repair or has been unavailable for too long.

@@ -14,6 +14,7 @@ mod eviction;
 pub mod explain;
 pub mod failover;
 mod following;
+mod free_nodes;
 pub mod handover;
 mod loss;
 mod maintenance;

@@ -4,8 +4,8 @@
 //! entry, so a successor sees both or neither. The map names everything that an operation creates, so that a
 //! later attempt or a rollback finds it.
 
-use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, advance, end_operation, order, record_step};
+use super::free_nodes::possible_node;
 use super::membership::change_voters;
 use super::order::{OrderAction, allowed, barrier};
 use super::ownership::{Ownership, held_for, owned_operation, ownership_of, running};

@@ -1,9 +1,9 @@
 //! Which of the databases that want another copy get one now, and where: those with the fewest working copies first,
 //! within each machine's budget.
 
-use super::allocation;
 use super::decision::Decision;
 use super::view::{ClusterView, ReplicaHealth};
+use super::{allocation, free_nodes};
 use quorate_fleet::{Layout, Observations};
 use quorate_model::{Database, DatabaseChange, DatabaseId, NodeId, Phase};
 use std::collections::BTreeMap;
@@ -34,10 +34,10 @@ pub fn schedule<'d>(
     let place = |database: &'d Database| {
         let mut kept = allocation::kept(view, database);
         // Copies that were given up may share a fault domain with the new one, if there is no other way.
-        if is_blocked(database) && allocation::possible_node(view, database, &kept).is_none() {
+        if is_blocked(database) && free_nodes::possible_node(view, database, &kept).is_none() {
             kept = database.primary_node().into_iter().collect();
         }
-        let rank = |node| allocation::failures_on(view, database, node);
+        let rank = |node| free_nodes::failures_on(view, database, node);
         let node = layout.place_rebuild(database.id, &kept, is_blocked(database), rank)?;
         Some((database, node, allocation::allocate_on(view, database, node)))
     };

@@ -3,8 +3,8 @@
 //! Sleep is a switchover whose election waits until the database is needed. To the replicas it is a restart of all, so
 //! fence, cover and barrier protect a wake like any other election.
 
-use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, order};
+use super::free_nodes::possible_node;
 use super::loss::is_abandoned;
 use super::order::{OrderAction, OrderKind};
 use super::progress::{ElectionCause, TermProgress, Trigger};

@@ -1,6 +1,6 @@
 //! Decides which nodes fail. A node is blamed only on evidence that a majority of its group does better.
 
-use super::observation::{LinkState, Observation};
+use super::observation::{LinkState, ProbeObservation};
 use quorate_model::{BrokenLink, LinkFault, NodeFault, NodeId, NodeVerdicts};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub(super) struct VerdictInput<'a> {
     pub group_size: usize,
     pub patience_ms: u64,
     /// Only recent observations are given.
-    pub observations: BTreeMap<NodeId, &'a Observation>,
+    pub observations: BTreeMap<NodeId, &'a ProbeObservation>,
 }
 
 pub(super) fn largest_minority(cluster_size: usize) -> usize {
@@ -63,7 +63,7 @@ pub(super) fn judge(input: &VerdictInput<'_>) -> NodeVerdicts {
     NodeVerdicts { faults, broken_links, is_overloaded }
 }
 
-fn is_starved(seen: &Observation) -> bool {
+fn is_starved(seen: &ProbeObservation) -> bool {
     seen.peak_delay_ms >= OVERLOAD_DELAY_MS
 }
 
@@ -74,7 +74,7 @@ fn end_with_most_cuts(cuts: &[(NodeId, NodeId)]) -> Option<(NodeId, NodeId)> {
 }
 
 impl VerdictInput<'_> {
-    fn most(&self, holds: impl Fn(&Observation) -> bool) -> bool {
+    fn most(&self, holds: impl Fn(&ProbeObservation) -> bool) -> bool {
         let count = self.observations.values().filter(|seen| holds(seen)).count();
         2 * count > self.group_size.max(self.observations.len())
     }

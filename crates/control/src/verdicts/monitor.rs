@@ -4,7 +4,7 @@ use super::flapping::{FlapHistory, hold_after_crashes_ms};
 use super::judge::{ONE_WAY_CUT_AFTER_MS, VerdictInput, judge, largest_minority};
 use super::link::{LinkHistory, ProbeOutcome};
 use super::neighbours::neighbours;
-use super::observation::{LinkState, Observation};
+use super::observation::{LinkState, ProbeObservation};
 use quorate_model::{NodeFault, NodeId, NodeVerdicts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -52,7 +52,7 @@ struct ProbedPeer {
 }
 
 struct Heard {
-    observation: Observation,
+    observation: ProbeObservation,
     at_ms: u64,
 }
 
@@ -65,7 +65,7 @@ impl Heard {
 /// The monitor's times count from its creation.
 #[derive(Default)]
 pub(super) struct VerdictMonitor {
-    own: Observation,
+    own: ProbeObservation,
     patience_ms: u64,
     members: Vec<NodeId>,
     neighbours: BTreeSet<NodeId>,
@@ -82,7 +82,7 @@ pub(super) struct VerdictMonitor {
 
 impl VerdictMonitor {
     pub fn new(node: NodeId, incarnation: u64, patience_ms: u64) -> VerdictMonitor {
-        let own = Observation { node, incarnation, ..Observation::default() };
+        let own = ProbeObservation { node, incarnation, ..ProbeObservation::default() };
         VerdictMonitor { own, patience_ms, ..VerdictMonitor::default() }
     }
 
@@ -159,7 +159,7 @@ impl VerdictMonitor {
     }
 
     /// Returns the observations of this node, of its neighbours, and of the nodes that `to` cannot reach.
-    pub fn news_for(&mut self, to: NodeId, now_ms: u64) -> Vec<Observation> {
+    pub fn news_for(&mut self, to: NodeId, now_ms: u64) -> Vec<ProbeObservation> {
         self.own.sequence += 1;
         let mut nodes = self.neighbours.clone();
         if let Some(heard) = self.heard.get(&to) {
@@ -169,13 +169,13 @@ impl VerdictMonitor {
         let mut news = vec![self.own.clone()];
         for heard in nodes.iter().filter_map(|node| self.heard.get(node)) {
             if self.is_recent(heard, now_ms) {
-                news.push(Observation { age_ms: heard.age_ms(now_ms), ..heard.observation.clone() });
+                news.push(ProbeObservation { age_ms: heard.age_ms(now_ms), ..heard.observation.clone() });
             }
         }
         news
     }
 
-    pub fn hear(&mut self, news: Vec<Observation>, now_ms: u64) {
+    pub fn hear(&mut self, news: Vec<ProbeObservation>, now_ms: u64) {
         self.has_heard_peer |= !news.is_empty();
         for observation in news {
             let node = observation.node;
@@ -264,7 +264,7 @@ impl VerdictMonitor {
         heard.age_ms(now_ms) < OBSERVATION_LIFE_MS + self.patience_ms
     }
 
-    fn recent(&self, now_ms: u64) -> impl Iterator<Item = &Observation> {
+    fn recent(&self, now_ms: u64) -> impl Iterator<Item = &ProbeObservation> {
         let recent = self.heard.values().filter(move |heard| self.is_recent(heard, now_ms));
         recent.map(|heard| &heard.observation).chain([&self.own])
     }

@@ -18,7 +18,7 @@ pub(super) enum LinkState {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Observation {
+pub(super) struct ProbeObservation {
     pub node: NodeId,
     /// The incarnation changes with every start of the daemon.
     pub incarnation: u64,
@@ -40,7 +40,7 @@ pub(super) struct Observation {
     pub held_out: BTreeSet<NodeId>,
 }
 
-impl Observation {
+impl ProbeObservation {
     pub fn faulty_links(&self) -> impl Iterator<Item = NodeId> {
         let faulty = self
             .links

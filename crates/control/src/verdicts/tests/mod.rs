@@ -3,15 +3,15 @@
 mod clusters;
 mod tables;
 
-use super::observation::Observation;
+use super::observation::ProbeObservation;
 
 #[test]
 fn recorded_probes() {
-    quorate_recorded::records!("probe-service").postcard::<Vec<Observation>>("probe and answer").check();
+    quorate_recorded::records!("probe-service").postcard::<Vec<ProbeObservation>>("probe and answer").check();
 }
 
 #[test]
 fn padding_alone_is_a_probe_without_news() {
     let probe = quorate_transport::pad_probe(&[]);
-    assert_eq!(quorate_transport::decode::<Vec<Observation>>(&probe), Ok(Vec::new()));
+    assert_eq!(quorate_transport::decode::<Vec<ProbeObservation>>(&probe), Ok(Vec::new()));
 }

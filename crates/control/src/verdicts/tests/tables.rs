@@ -4,7 +4,7 @@ use crate::verdicts::flapping::FlapHistory;
 use crate::verdicts::judge::{VerdictInput, judge};
 use crate::verdicts::link::{LinkHistory, ProbeOutcome};
 use crate::verdicts::monitor::{OwnSample, TICK_MS, VerdictMonitor};
-use crate::verdicts::observation::{LinkState, Observation};
+use crate::verdicts::observation::{LinkState, ProbeObservation};
 use crate::verdicts::probe::Prober;
 use quorate_model::{LinkFault, NodeFault, NodeId, NodeVerdicts};
 use quorate_transport::{Handler, PROBE_BYTES, encode};
@@ -14,16 +14,16 @@ use tokio_util::sync::CancellationToken;
 
 const BROKEN: LinkState = LinkState::Failing { fault: LinkFault::NoAnswer, for_ms: 6_000 };
 
-fn observations(size: u64, link: impl Fn(u64, u64) -> LinkState) -> Vec<Observation> {
-    let observe = |from: u64| Observation {
+fn observations(size: u64, link: impl Fn(u64, u64) -> LinkState) -> Vec<ProbeObservation> {
+    let observe = |from: u64| ProbeObservation {
         node: NodeId(from),
         links: (1..=size).filter(|to| *to != from).map(|to| (NodeId(to), link(from, to))).collect(),
-        ..Observation::default()
+        ..ProbeObservation::default()
     };
     (1..=size).map(observe).collect()
 }
 
-fn verdicts(size: u64, all: &[Observation]) -> NodeVerdicts {
+fn verdicts(size: u64, all: &[ProbeObservation]) -> NodeVerdicts {
     judge(&VerdictInput {
         me: NodeId(1),
         cluster_size: size as usize,
@@ -216,7 +216,8 @@ fn a_hung_flush_is_a_fault_and_has_the_others_time_theirs() {
     }
     let mut monitor = among_sound_nodes(3);
     assert!(!monitor.needs_flush_timing(0));
-    let slow = Observation { node: NodeId(2), sequence: 1, peak_flush_ms: 300, ..Observation::default() };
+    let slow =
+        ProbeObservation { node: NodeId(2), sequence: 1, peak_flush_ms: 300, ..ProbeObservation::default() };
     monitor.hear(vec![slow], 0);
     assert!(monitor.needs_flush_timing(0));
 }
@@ -281,7 +282,12 @@ fn holds_are_adopted_from_the_leader_and_from_the_node_itself() {
         for (by, held) in holds {
             let held_out = BTreeSet::from([NodeId(held)]);
             monitor.hear(
-                vec![Observation { node: NodeId(by), sequence: 1, held_out, ..Observation::default() }],
+                vec![ProbeObservation {
+                    node: NodeId(by),
+                    sequence: 1,
+                    held_out,
+                    ..ProbeObservation::default()
+                }],
                 0,
             );
         }
