@@ -190,6 +190,13 @@ bench-throttle: ## a report: quiet tenants beside a noisy one, with and without 
 	$(CARGO_TARGET_DIR)/release/examples/turn_cost
 	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
 
+.PHONY: bench-disk
+bench-disk: ## a report: quiet tenants beside bulk inserts on disks of 10 MB/s, to integration/benchmarks (T=20: seconds a run, only shown)
+	@scripts/setup --no-python
+	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-throttle
+	$(CARGO_TARGET_DIR)/release/bench-throttle --slow-disk 10 --clients 24 --seconds $(or $(T),60) \
+		$(if $(T),,--document integration/benchmarks/disk.md)
+
 bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to integration/benchmarks (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --backups
 	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
@@ -215,7 +222,14 @@ bench-streams: ## a report: a consumer beside plain PostgreSQL, its failovers, a
 	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-streams
 	$(CARGO_TARGET_DIR)/release/bench-streams --document integration/benchmarks/streams.md
 
-bench-tenants: ## a report: a unit applied to 1,000 tenants that sleep, and a node replaced, to integration/benchmarks (N=50: tenants, only shown)
+AWAKE_COUNTS := 3,30,100
+bench-tenants: ## a report: 3, 30 and 100 awake databases, then 1,000 tenants that sleep, to integration/benchmarks (AWAKE=30 or N=50: one part, only shown)
 	@scripts/setup --no-python
 	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-tenants
+ifndef N
+	base=$$(scripts/previous-release --release) && $(CARGO_TARGET_DIR)/release/bench-tenants --base "$$base" \
+		--awake $(if $(AWAKE),$(AWAKE),$(AWAKE_COUNTS) --document integration/benchmarks/density.md)
+endif
+ifndef AWAKE
 	$(CARGO_TARGET_DIR)/release/bench-tenants $(if $(N),--tenants $(N),--document integration/benchmarks/tenants.md) $(ARGS)
+endif

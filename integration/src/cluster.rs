@@ -47,6 +47,8 @@ pub struct ClusterOptions {
     pub first: Option<PathBuf>,
     /// Gives each node its own file system, if mounting is allowed.
     pub disks: bool,
+    /// The size of each such file system.
+    pub disk_bytes: u64,
     /// Overrides the directory of PostgreSQL's programs.
     pub pg_bin: Option<PathBuf>,
     /// Overrides the time that the test's steps may take.
@@ -70,11 +72,20 @@ impl Default for ClusterOptions {
             ordinary: false,
             first: None,
             disks: false,
+            disk_bytes: crate::disks::SIZE,
             pg_bin: None,
             limit: None,
             archive: false,
             environment: Vec::new(),
         }
+    }
+}
+
+impl ClusterOptions {
+    /// For a test that an unplanned election would fail, and that does not test failure detection.
+    pub fn patient(mut self) -> ClusterOptions {
+        self.settings.push(("suspect_after_ms", "5000".to_owned()));
+        self
     }
 }
 
@@ -188,7 +199,7 @@ impl Cluster {
         let demo = self.demo_dir();
         let places: Vec<PathBuf> =
             (1..=self.options.nodes).map(|n| demo.join(format!("n{n}/data"))).collect();
-        let disks = LoopDisks::mount(&self.directory, &places)?;
+        let disks = LoopDisks::mount_sized(&self.directory, &places, self.options.disk_bytes)?;
         // The demo refuses a non-empty directory without this marker.
         std::fs::write(demo.join("quorate-demo"), "")
             .or_else(|e| if disks.is_some() { Err(e) } else { Ok(()) })?;
@@ -360,22 +371,25 @@ impl Cluster {
     }
 
     /// Waits until the database is healthy and every replica has passed the primary's current position,
-    /// because a running standby may still have diverged. Needs concurrent writes.
+    /// because a running standby may still have diverged. If nothing is written, all must stay at that position.
     pub async fn wait_caught_up(
         &self,
         database: &str,
         copies: usize,
         limit: Duration,
     ) -> anyhow::Result<DatabaseView> {
+        /// PostgreSQL writes a record of its own at most 15 s after the last other one, and then none.
+        const WAL_IS_STILL: Duration = Duration::from_secs(20);
         let first = self.wait_healthy(database, copies, limit).await?;
-        let goal = first.primary()?.flushed()?;
+        let (goal, began) = (first.primary()?.flushed()?, std::time::Instant::now());
         wait::until(&format!("every copy of {database} past {goal}"), limit, async || {
             let view = self.admin().await?.database(database).await?;
-            let mut past = view.is_healthy_with(copies);
+            let (mut past, mut still) = (true, began.elapsed() >= WAL_IS_STILL);
             for replica in &view.replicas {
                 past &= replica.flushed()? > goal;
+                still &= replica.flushed()? == goal;
             }
-            Ok(if past { Ok(view) } else { Err(view) })
+            Ok(if view.is_healthy_with(copies) && (past || still) { Ok(view) } else { Err(view) })
         })
         .await
     }

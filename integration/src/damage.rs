@@ -4,7 +4,8 @@ use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::HEAL_LIMIT;
 use crate::{Cluster, DEMO_DATABASE, copies, wait};
 use anyhow::{Context, ensure};
-use std::os::unix::fs::FileExt;
+use std::fs::Permissions;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::PathBuf;
 
 /// Reads every row of the table.
@@ -16,6 +17,8 @@ pub enum FileDamage {
     FlipBit(u64),
     Shorten,
     Delete,
+    /// Takes all permissions from the file.
+    Forbid,
 }
 
 /// The table `damaged`, which is on the disks of all replicas, so that no checkpoint writes over the damage.
@@ -58,6 +61,7 @@ impl VictimTable {
             }
             FileDamage::Shorten => file.set_len(length / 2)?,
             FileDamage::Delete => std::fs::remove_file(&path)?,
+            FileDamage::Forbid => return Ok(file.set_permissions(Permissions::from_mode(0o000))?),
         }
         ensure!(std::fs::read(&path).ok() != Some(before), "{} has not changed", path.display());
         Ok(())

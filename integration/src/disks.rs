@@ -9,10 +9,10 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Enough for three replicas of a small database and the WAL of a busy one.
-const SIZE: u64 = 1 << 30;
+pub const SIZE: u64 = 1 << 30;
 /// A disk with fewer free bytes counts as full.
 const FULL: u64 = 256 << 10;
 const FILLER: &str = "filler";
@@ -28,6 +28,10 @@ pub struct LoopDisks(Vec<PathBuf>);
 impl LoopDisks {
     /// Creates and mounts each of `places`. Returns None if mounting is not allowed.
     pub fn mount(images: &Path, places: &[PathBuf]) -> anyhow::Result<Option<LoopDisks>> {
+        LoopDisks::mount_sized(images, places, SIZE)
+    }
+
+    pub fn mount_sized(images: &Path, places: &[PathBuf], bytes: u64) -> anyhow::Result<Option<LoopDisks>> {
         if !crate::binaries::is_root() {
             return Ok(None);
         }
@@ -35,7 +39,7 @@ impl LoopDisks {
         for (i, place) in places.iter().enumerate() {
             std::fs::create_dir_all(place)?;
             let image = images.join(format!("disk-{i}"));
-            File::create(&image)?.set_len(SIZE)?;
+            File::create(&image)?.set_len(bytes)?;
             make_file_system(&image)?;
             if let Err(error) = run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(place)) {
                 eprintln!("nothing can be mounted here: {error:#}");
@@ -102,6 +106,43 @@ impl LoopDevice {
         self.wait_unmounted().await?;
         self.ensure_attached()?;
         make_file_system(&self.path())
+    }
+}
+
+/// Limits how fast a loop device writes, for all processes, until dropped.
+#[derive(Debug)]
+pub struct WriteLimit {
+    /// As in `7:3`.
+    device: String,
+}
+
+impl WriteLimit {
+    /// cgroup v2 has no limit that covers all processes and the kernel's writeback.
+    const FILE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
+    const LOOP_MAJOR: u32 = 7;
+
+    pub fn is_possible() -> bool {
+        crate::binaries::is_root() && Path::new(Self::FILE).exists()
+    }
+
+    /// `place` is a directory on the device. Fails unless a write then takes as long as it should.
+    pub fn set(place: &Path, bytes_a_second: u64) -> anyhow::Result<WriteLimit> {
+        let device = place.metadata()?.dev();
+        ensure!(rustix::fs::major(device) == Self::LOOP_MAJOR, "{} is on no loop device", place.display());
+        let limit = WriteLimit { device: format!("{}:{}", Self::LOOP_MAJOR, rustix::fs::minor(device)) };
+        std::fs::write(Self::FILE, format!("{} {bytes_a_second}", limit.device))?;
+        let mut file = tempfile::tempfile_in(place)?;
+        let began = Instant::now();
+        file.write_all(&vec![1; bytes_a_second as usize])?;
+        file.sync_data()?;
+        ensure!(began.elapsed() > Duration::from_millis(700), "{limit:?} has no effect");
+        Ok(limit)
+    }
+}
+
+impl Drop for WriteLimit {
+    fn drop(&mut self) {
+        let _ = std::fs::write(Self::FILE, format!("{} 0", self.device));
     }
 }
 

@@ -31,9 +31,9 @@ fn directories(cluster: &Cluster, replicas: &[ReplicaRow]) -> anyhow::Result<Vec
             replicas.iter().filter(|r| r.node == node.name).map(|r| r.replica.clone()).collect();
         let mut found = BTreeSet::new();
         for entry in std::fs::read_dir(node.data_dir.join("replicas"))? {
-            // The only other entry is the file with the cluster's id.
+            // The only other entries are the cluster's id and the images.
             found.insert(entry?.file_name().to_string_lossy().into_owned());
-            found.remove("cluster");
+            found.retain(|name| name != "cluster" && name != "images");
         }
         if found != expected {
             wrong.push(format!("{} holds {found:?}, the map says {expected:?}", node.name));

@@ -13,6 +13,7 @@ pub mod cluster_settings;
 pub mod containers;
 pub mod copies;
 pub mod damage;
+pub mod density;
 pub mod disks;
 pub mod document;
 pub mod driver;

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Rounds of looking for processes that appeared while others were being signalled.
 const ROUNDS: usize = 20;
+/// A standby starts its walreceiver only after it has replayed its backlog.
+const WALRECEIVER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Marks an error that leaves nothing to undo: the target was gone, or a statement was refused. On an
 /// overloaded machine an unplanned failover causes that.
@@ -105,6 +107,17 @@ pub fn kill_node(cluster: &Cluster, name: &str) -> anyhow::Result<ProcessFault> 
     anyhow::bail!("processes of {name} keep appearing: {:?}", cluster.processes_of(name)?)
 }
 
+/// Kills these nodes at the same moment, and returns the number of processes.
+pub fn kill_nodes<'a>(
+    cluster: &Cluster,
+    names: impl IntoIterator<Item = &'a String>,
+) -> anyhow::Result<usize> {
+    let nodes: Vec<_> = names.into_iter().map(|name| cluster.node(name)).collect::<Result<_, _>>()?;
+    // No daemon may react to the end of another.
+    process::stop(&Vec::from_iter(nodes.iter().filter_map(|node| OsProcess::of(node.pid))))?;
+    nodes.iter().map(|node| Ok(kill_node(cluster, &node.name)?.victims.len())).sum()
+}
+
 /// The processes that a pause stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
@@ -136,11 +149,29 @@ pub fn stop_instances<'a>(
     let mut victims = Vec::new();
     for replica in replicas {
         let directory = std::fs::canonicalize(&replica.data_directory)?;
+        if !replica.is_primary() {
+            connected_walreceiver(replica)?;
+        }
         let before = victims.len();
         stop_all(&mut victims, || Ok(process::of_instance(&directory)))?;
         ensure!(victims.len() > before, "{} has no process in {}", replica.replica, directory.display());
     }
     Ok(ProcessFault { at, victims })
+}
+
+/// Waits until a standby's walreceiver has connected. Before that, its daemon may receive and acknowledge WAL for it,
+/// and would go on while PostgreSQL is stopped.
+fn connected_walreceiver(replica: &ReplicaRow) -> anyhow::Result<OsProcess> {
+    let directory = std::fs::canonicalize(&replica.data_directory)?;
+    let began = Instant::now();
+    let is_connected = |p: &OsProcess| p.command.contains("walreceiver") && p.has_socket();
+    loop {
+        if let Some(receiver) = process::of_instance(&directory).into_iter().find(is_connected) {
+            return Ok(receiver);
+        }
+        ensure!(began.elapsed() < WALRECEIVER_LIMIT, "{} has no walreceiver", replica.replica);
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// SIGSTOP to the postmaster only: sessions continue, new connections hang.
@@ -151,11 +182,7 @@ pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
 
 /// SIGSTOP to a secondary's WAL receiver.
 pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
-    let directory = std::fs::canonicalize(&replica.data_directory)?;
-    let receiver = process::of_instance(&directory).into_iter().find(|p| p.command.contains("walreceiver"));
-    stop_one(
-        receiver.with_context(|| format!("{} has no walreceiver", replica.replica)).context(FaultMissed)?,
-    )
+    stop_one(connected_walreceiver(replica).context(FaultMissed)?)
 }
 
 /// Blocks until `program` runs with `directory` in its arguments, and kills it.

@@ -24,6 +24,7 @@ impl OsProcess {
     pub fn of(pid: u32) -> Option<OsProcess> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (parent, state, started) = parse_stat(&stat)?;
+        let state = if is_living(state) { state } else { state_of_living_thread(pid).unwrap_or(state) };
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ").trim_end().to_owned();
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).ok();
@@ -32,7 +33,13 @@ impl OsProcess {
 
     /// False for a zombie.
     pub fn is_alive(&self) -> bool {
-        !matches!(self.state, 'Z' | 'X')
+        is_living(self.state)
+    }
+
+    pub fn has_socket(&self) -> bool {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten().flatten();
+        let mut targets = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+        targets.any(|target| target.to_string_lossy().starts_with("socket:"))
     }
 
     /// SIGKILL stays among the pending signals until the process is gone.
@@ -46,6 +53,17 @@ impl OsProcess {
     fn now(&self) -> Option<OsProcess> {
         OsProcess::of(self.pid).filter(|p| p.started == self.started && p.is_alive())
     }
+}
+
+fn is_living(state: char) -> bool {
+    !matches!(state, 'Z' | 'X')
+}
+
+/// The main thread of a killed process can be a zombie while another thread still holds its ports and locks.
+fn state_of_living_thread(pid: u32) -> Option<char> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.filter_map(|stat| parse_stat(&stat)).map(|(_, state, _)| state).find(|state| is_living(*state))
 }
 
 /// Fields 3 (state), 4 (parent) and 22 (start time); the name in field 2 may hold spaces and parentheses.
@@ -207,6 +225,20 @@ mod tests {
         kill(&found).unwrap();
         assert!(living(&found).is_empty());
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_process_lives_until_its_last_thread_ends() {
+        const END_MAIN_THREAD: &str = "import ctypes, threading, time; \
+            threading.Thread(target=time.sleep, args=[60]).start(); ctypes.CDLL(None).pthread_exit(None)";
+        let mut child = Command::new("python3").args(["-c", END_MAIN_THREAD]).spawn().unwrap();
+        while !std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap().contains(") Z ") {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        let was_alive = OsProcess::of(child.id()).unwrap().is_alive();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(was_alive);
     }
 
     #[test]

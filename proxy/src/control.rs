@@ -154,6 +154,15 @@ impl SessionControl {
         found
     }
 
+    /// Describes a session at this node's gate that is not known to do without its backend.
+    pub async fn pinned_session(&self, database: DatabaseId) -> Option<String> {
+        let gate = self.0.gates.find(database).filter(|gate| gate.sessions() > 0)?;
+        let (movable, pinned) = self.movable(database).await;
+        let unknown = (movable < gate.sessions())
+            .then(|| "a session of the other region, or of a silent node".to_owned());
+        pinned.map(|state| format!("a session with {state}")).or(unknown)
+    }
+
     /// The sessions of all nodes that could do without their backends, and the state of one that could not.
     pub async fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
         let mut answers = self.ask_all(CountMovable { database });

@@ -3,7 +3,7 @@
 use crate::config::{CALL_DEADLINE, CATALOG_WAIT, GATE_WAIT, XACT_STATUS_BARRIER_DEADLINE};
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
-use crate::rpc::{IncomingProxy, ProxyRequest, RoleLookup};
+use crate::rpc::{IncomingProxy, LockTableFull, ProxyRequest, RoleLookup};
 use crate::sql::{Catalog, writes_nothing};
 use quorate_model::{DatabaseId, Epoch};
 use quorate_tasks::spawn_once;
@@ -15,10 +15,10 @@ pub async fn answer(gates: &Gates, request: IncomingProxy) -> Result<Replied<Pro
     let primary = |database| OpenPrimary::find(gates, database);
     Ok(match request {
         IncomingProxy::Role { database, role, name, reply } => {
-            reply.with(RoleLookup::Found(read_role(gates, database, &role, &name).await?))
+            reply.with(read_role(gates, database, &role, &name).await?.map(RoleLookup::Found))
         }
         IncomingProxy::Login { database, role, name, reply, .. } => {
-            reply.with(Ok(read_role(gates, database, &role, &name).await?))
+            reply.with(Ok(read_role(gates, database, &role, &name).await??))
         }
         IncomingProxy::XactStatus { database, epoch, since, id, reply } => {
             reply.with(primary(database)?.xact_status(epoch, since, id).await?)
@@ -102,14 +102,15 @@ pub async fn read_role(
     database: DatabaseId,
     role: &str,
     name: &str,
-) -> Result<Option<RoleRecord>, String> {
+) -> Result<Result<Option<RoleRecord>, LockTableFull>, String> {
     let primary = OpenPrimary::find(gates, database)?;
     let OpenPrimary { gate, open } = &primary;
-    let record = gate
-        .queries
-        .role(open.generation, &open.socket, role, name)
-        .await
-        .map_err(|error| no_answer(gate, error))?;
+    gate.note_use();
+    let record = match gate.queries.role(open.generation, &open.socket, role, name).await {
+        Ok(record) => Ok(record),
+        Err(error) if error.is_lock_table_full() => Err(LockTableFull {}),
+        Err(error) => return Err(no_answer(gate, error)),
+    };
     primary.confirmed(record).await
 }
 

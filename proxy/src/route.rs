@@ -207,7 +207,8 @@ pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocati
     if map.is_closed(database) {
         return PrimaryLocation::Nowhere(CLOSED);
     }
-    match database.primary().and_then(|replica| Some((replica, database.node_of(replica)?))) {
+    let primary = database.primary().filter(|_| !map.is_switching_harmlessly(database));
+    match primary.and_then(|replica| Some((replica, database.node_of(replica)?))) {
         Some((replica, node)) => PrimaryLocation::At { node, replica, epoch: database.epoch },
         None => PrimaryLocation::Nowhere(database.phase.name()),
     }

@@ -12,10 +12,12 @@ quorate_transport::requests! {
     #[derive(Clone, Debug, Serialize, Deserialize)]
     pub enum ProxyRequest -> ProxyResponse, handled as IncomingProxy {
         /// Reads a login role. `name` is the database's name inside its instance.
-        Role { database: DatabaseId, role: String, name: String } as GetRole -> RoleLookup => {
-            (RoleLookup::Found(record)) = Role(record),
-            (RoleLookup::Asleep) = Asleep,
-        },
+        Role { database: DatabaseId, role: String, name: String }
+            as GetRole -> Result<RoleLookup, LockTableFull> => {
+                (Ok(RoleLookup::Found(record))) = Role(record),
+                (Ok(RoleLookup::Asleep)) = Asleep,
+                (Err(LockTableFull {})) = LockTableFull,
+            },
         /// A client asked another node to cancel a session that entered here.
         Cancel { pid: i32, secret: Vec<u8> } as CancelSession -> Result<(), String> => {
             (Ok(())) = Done,
@@ -156,6 +158,8 @@ pub enum ProxyResponse {
     },
     /// By the sessions' ids. Since 0.10.
     GrantedSessions(BTreeMap<u64, SessionGrant>),
+    /// Since 0.10. An older node cannot decode it, and asks again as it does after `NotOpen`.
+    LockTableFull,
 }
 
 impl ProxyResponse {
@@ -169,6 +173,15 @@ pub enum RoleLookup {
     Found(Option<RoleRecord>),
     /// The database sleeps, and only a client that has proved its password may wake it.
     Asleep,
+}
+
+/// The database's sessions hold all of PostgreSQL's locks, so no role can be read. Waiting for a failover would not help.
+pub struct LockTableFull {}
+
+impl From<LockTableFull> for String {
+    fn from(_: LockTableFull) -> String {
+        "the lock table is full".to_owned()
+    }
 }
 
 /// Says why a gate cannot answer now.

@@ -22,7 +22,7 @@ pub fn helpers_of(map: &PartitionMap, id: DatabaseId, user: &str, is_itself: boo
 pub trait ServerAgent: Send + Sync + 'static {
     /// Returns when the server's database `postgres` takes logins.
     async fn make_server_database(&self, server: ServerId) -> Result<(), SqlError>;
-    /// `order` is the text of a [`DatabaseStatement`](crate::sql::server::DatabaseOrder).
+    /// `order` is the text of a [`DatabaseStatement`](crate::sql::server::DatabaseStatement).
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer;
     /// Takes the changes of roles and extensions that a session has committed to the map and to the other databases.
     /// `mentioned`: the names in its statements about roles.

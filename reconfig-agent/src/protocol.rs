@@ -2,7 +2,7 @@
 
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Order, OrderError, OrderReply};
-use crate::instance::{AnchorFile, AnchorListing};
+use crate::instance::{AnchorFile, AnchorListing, ImageOrigin};
 use bytes::Bytes;
 use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_model::{
@@ -48,6 +48,8 @@ quorate_transport::requests! {
         /// From a primary to a standby that acknowledges too little. If that is ready for more WAL, it reconnects a
         /// silent tunnel, and answers with the bytes that it has received. Since 0.10.
         CheckTunnel { standby: ReplicaId, term: Epoch } as CheckStandbyTunnel -> Option<u64> => TunnelChecked,
+        /// From a new database's secondary to its primary. Since 0.10.
+        Origin { primary: ReplicaId } as GetImageOrigin -> Option<ImageOrigin> => Origin,
     }
 }
 
@@ -131,6 +133,7 @@ pub enum AgentResponse {
     Scrubbed(Result<ScrubReply, String>),
     Anchor(Result<AnchorReply, String>),
     TunnelChecked(Option<u64>),
+    Origin(Option<ImageOrigin>),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -103,10 +103,11 @@ impl Allowance {
         let most = most.or(terms.takes_turns.then_some(UNBOUNDED.into()));
         self.lane.set_limits(terms.tenant, most.map(|most| (share as u32, most as u32)));
         self.writers.set_limits(terms.tenant, Some((PACED_WRITERS, PACED_WRITERS)));
-        let replayed = terms.verdicts.iter().filter(|verdict| verdict.resource == Resource::ReplayLag);
-        let log_rate = replayed.map(|verdict| verdict.share).chain(objective.get(Term::LogRate)).min();
+        let log_rate =
+            terms.verdicts.iter().filter_map(Verdict::wal_rate).chain(objective.get(Term::LogRate)).min();
         let was_slowed = self.log.is_limited();
         self.log.set_rates(log_rate, terms.budget.get(Term::LogRate));
+        self.log.set_slow_disk(terms.verdicts.iter().any(Verdict::is_disk_share));
         self.output.set_rate(objective.get(Term::OutputRate));
         self.logins.set_rate(objective.get(Term::LoginsPerSecond));
         let changed = self.mode.swap(mode as u8, Relaxed) != mode as u8

@@ -4,13 +4,18 @@
 //! them wait for the same debt, wherever their primaries are.
 
 use crate::{RateBudget, Resource};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 const BURST_MS: u64 = 100;
+/// On a slow disk a write is charged late, because its flush takes long. Writers keep taking turns for this much longer,
+/// or all that wait would begin at once.
+const SLOW_DISK_STRAIN_NANOS: u64 = 3_000_000_000;
 
 #[derive(Debug)]
 pub struct LogPace {
     own: RateBudget,
     of_server: RateBudget,
+    is_disk_slow: AtomicBool,
 }
 
 /// A rate that has been exceeded.
@@ -31,7 +36,11 @@ impl RateDebt {
 
 impl Default for LogPace {
     fn default() -> LogPace {
-        LogPace { own: RateBudget::new(BURST_MS), of_server: RateBudget::new(BURST_MS) }
+        LogPace {
+            own: RateBudget::new(BURST_MS),
+            of_server: RateBudget::new(BURST_MS),
+            is_disk_slow: AtomicBool::new(false),
+        }
     }
 }
 
@@ -39,6 +48,10 @@ impl LogPace {
     pub(crate) fn set_rates(&self, own: Option<u64>, of_server: Option<u64>) {
         self.own.set_rate(own);
         self.of_server.set_rate(of_server);
+    }
+
+    pub(crate) fn set_slow_disk(&self, is_slow: bool) {
+        self.is_disk_slow.store(is_slow, Relaxed);
     }
 
     #[inline]
@@ -58,7 +71,8 @@ impl LogPace {
 
     #[inline]
     pub fn is_strained(&self, now: u64) -> bool {
-        self.own.is_strained(now) || self.of_server.is_strained(now)
+        let at = now.saturating_sub(if self.is_disk_slow.load(Relaxed) { SLOW_DISK_STRAIN_NANOS } else { 0 });
+        self.own.is_strained(at) || self.of_server.is_strained(at)
     }
 
     /// The longer one.

@@ -50,6 +50,16 @@ impl Verdict {
         self.level == Level::Soft && (self.resource.is_quota() || self.resource == Resource::Cpu)
     }
 
+    /// Whether it limits a heavy writer to its share of a slow disk.
+    pub fn is_disk_share(&self) -> bool {
+        self.resource == Resource::LogWriteDelay && self.mode == Mode::None
+    }
+
+    /// The bytes of WAL a second to which it slows the database's writers.
+    pub fn wal_rate(&self) -> Option<u64> {
+        (self.resource == Resource::ReplayLag || self.is_disk_share()).then_some(self.share)
+    }
+
     /// Whether new logins are refused too.
     pub fn bars_logins(&self) -> bool {
         self.level == Level::Hard && matches!(self.resource, Resource::Cpu | Resource::Memory)
@@ -88,6 +98,9 @@ impl Verdict {
         };
         match self.resource {
             Resource::DataSpace => throttled("the disk of NODE is nearly full", "fills it"),
+            Resource::LogWriteDelay if self.is_disk_share() => format!(
+                "writes of {database} are slowed to {share} of WAL: the disk of {node} is slow, and other databases commit there"
+            ),
             Resource::LogWriteDelay => throttled("the disk of NODE is slow to write", "writes"),
             Resource::DataReadDelay => throttled("the disk of NODE is slow to read", "reads"),
             Resource::Cpu => throttled("the processors of NODE are overloaded", "uses them"),

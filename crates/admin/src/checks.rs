@@ -46,6 +46,8 @@ pub struct NodeFindings {
     /// Whose datagrams each has received.
     pub arrivals: BTreeMap<NodeId, BTreeSet<NodeId>>,
     pub throttles: BTreeMap<NodeId, ThrottleReport>,
+    /// The nodes that sent no examination, although they are known to run.
+    pub out_of_reach: BTreeSet<NodeId>,
     /// Why no majority confirms the map, if none does. Only the deprecated `evaluate` reads this and `unwell`.
     pub map_fault: Option<String>,
     /// The degraded and critical databases, each with its state and detail.
@@ -69,7 +71,9 @@ pub struct DoctorFinding {
 impl DoctorFinding {
     /// The column `result` of `CHECK CLUSTER`.
     pub fn result(&self) -> &'static str {
-        if self.problem.severity() == ProblemSeverity::Note { "warning" } else { "failed" }
+        // A nearly full disk still works, and scripts that passed with one in 0.9 must go on passing.
+        let is_nearly_full = matches!(self.problem.kind, ProblemKind::DiskNearlyFull { .. });
+        if is_nearly_full || self.problem.severity() == ProblemSeverity::Note { "warning" } else { "failed" }
     }
 }
 
@@ -152,10 +156,61 @@ pub fn lack_of_backups(map: &PartitionMap) -> Option<String> {
 fn answers(map: &PartitionMap, found: &NodeFindings) -> DoctorCheck {
     let members = || map.nodes.values().filter(|node| !map.roster.removed.contains(&node.id));
     let silent = members().filter(|node| !found.examinations.contains_key(&node.id));
-    let faults = silent
-        .map(|node| (ProblemSubject::Node(node.name.clone()), format!("{} does not answer", node.name)));
+    let findings = silent.map(|node| {
+        let (text, kind): (&str, KindOfDetail) = if found.out_of_reach.contains(&node.id) {
+            ("runs, but does not answer the node that was asked", |detail| ProblemKind::NodeOutOfReach {
+                detail,
+            })
+        } else {
+            ("does not answer", |detail| ProblemKind::NodeNotExamined { detail })
+        };
+        let detail = format!("{} {text}", node.name);
+        DoctorFinding {
+            problem: Problem::new(ProblemSubject::Node(node.name.clone()), kind(detail.clone())),
+            detail,
+        }
+    });
     let fine = format!("all {} answer", members().count());
-    check("nodes", fine, faults, |detail| ProblemKind::NodeNotExamined { detail })
+    DoctorCheck { name: "nodes", fine, findings: findings.collect() }
+}
+
+/// Compares the examinations with the probes, so that the network is blamed for its own faults and for no others.
+/// The `exhausted` nodes cannot open sockets, so their links cannot be checked.
+pub(crate) fn reconcile(
+    found: &mut NodeFindings,
+    probed: &mut BTreeMap<NodeId, ProbedLinks>,
+    exhausted: &BTreeSet<NodeId>,
+) {
+    let mut running = BTreeSet::from_iter(found.vitals.keys().copied());
+    running.extend(found.arrivals.values().flatten());
+    for (from, examination) in &mut found.examinations {
+        for (to, answers) in &mut examination.reached {
+            // An examination calls the partition map, which may wait for its disk. A probe does not.
+            *answers |= probed.get(from).and_then(|links| links.get(to)) == Some(&None);
+            running.extend(answers.then_some(*to));
+        }
+        examination.reached.retain(|to, _| !exhausted.contains(from) && !exhausted.contains(to));
+    }
+    running.retain(|node| !found.examinations.contains_key(node));
+    for node in &running {
+        probed.entry(*node).or_default();
+    }
+    for (from, links) in probed {
+        links.retain(|to, _| !exhausted.contains(from) && !exhausted.contains(to));
+    }
+    found.out_of_reach = running;
+}
+
+/// A check of the links is not ok if it has left out a node that runs.
+pub(crate) fn note_unchecked(map: &PartitionMap, checks: &mut [DoctorCheck], left_out: &BTreeSet<NodeId>) {
+    for passed in checks {
+        if passed.findings.is_empty() && matches!(passed.name, "tcp" | "udp" | "packets") {
+            let faults = left_out.iter().map(|node| node_fault(map, *node, "not all its links were checked"));
+            *passed = check(passed.name, passed.fine.clone(), faults, |detail| ProblemKind::LinksUnchecked {
+                detail,
+            });
+        }
+    }
 }
 
 fn access(map: &PartitionMap) -> DoctorCheck {
@@ -197,9 +252,9 @@ fn ports(map: &PartitionMap, found: &NodeFindings) -> [DoctorCheck; 2] {
     let mut tcp = Vec::new();
     let mut udp = Vec::new();
     let mut ways = 0;
+    let runs = |node: &NodeId| found.examinations.contains_key(node) || found.out_of_reach.contains(node);
     for (from, examination) in &found.examinations {
-        for (to, answers) in examination.reached.iter().filter(|(to, _)| found.examinations.contains_key(to))
-        {
+        for (to, answers) in examination.reached.iter().filter(|(to, _)| runs(to)) {
             let way = || {
                 let detail = format!("{} does not reach {}", map.name_of(*from), map.name_of(*to));
                 (ProblemSubject::Node(map.name_of(*to)), detail)
@@ -410,5 +465,30 @@ mod tests {
             "postgres: 15.2 on n1 (warning, postgres_differs, prod)",
         ];
         assert_eq!(faults(&found), expected);
+    }
+
+    #[test]
+    fn only_a_cut_is_blamed_on_the_network() {
+        let map = PartitionMap::default();
+        let [n1, n2, n3] = [1, 2, 3].map(NodeId);
+        let codes = |probe: Option<LinkFault>, exhausted: BTreeSet<NodeId>| {
+            let mut found = NodeFindings::default();
+            for (node, answers) in [(n1, false), (n3, true)] {
+                let reached = [(n2, answers)].into();
+                found
+                    .examinations
+                    .insert(node, Examination { flush_ms: Some(1), reached, postgres: String::new() });
+            }
+            let mut probed = BTreeMap::from([(n1, ProbedLinks::from([(n2, probe)]))]);
+            reconcile(&mut found, &mut probed, &exhausted);
+            let [tcp, udp] = ports(&map, &found);
+            let mut checks = [tcp, udp, full_packets(&map, &probed)];
+            note_unchecked(&map, &mut checks, &found.out_of_reach);
+            checks.map(|check| check.findings[0].problem.code())
+        };
+        let silent = Some(LinkFault::NoAnswer);
+        assert_eq!(codes(silent, BTreeSet::new()), ["tcp_blocked", "links_unchecked", "tcp_blocked"]);
+        assert_eq!(codes(None, BTreeSet::new()), ["links_unchecked"; 3]);
+        assert_eq!(codes(silent, BTreeSet::from([n2])), ["links_unchecked"; 3]);
     }
 }

@@ -44,6 +44,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn lagging(&self, _nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         BTreeSet::new()
     }
+    /// See [`quorate_partition_map::MapHandle::placement_turn`].
+    async fn placement_turn(&self) -> Option<tokio::sync::OwnedMutexGuard<()>> {
+        None
+    }
     /// When a read barrier last succeeded, in Unix milliseconds. `None` if none has since the daemon's start.
     fn confirmed_ms(&self) -> Option<u64> {
         None

@@ -2,11 +2,12 @@
 
 use super::context::AdminContext;
 use super::timestamp::iso8601;
-use crate::inspection::{Inspected, Inspection};
+use crate::inspection::{InspectDiagnosis, Inspected, Inspection};
+use crate::verdicts::merge_verdicts;
 use quorate_fleet::{Layout, Observations};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release, SqlError};
+use quorate_model::{DiskReport, DrainGoal, NodeId, NodeVerdicts, PartitionMap, Release, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use quorate_transport::Request;
@@ -42,6 +43,19 @@ pub async fn survey(
         }
     }
     (seen, reports, disks, throttles)
+}
+
+pub(crate) fn map_leader(context: &dyn AdminContext) -> Option<NodeId> {
+    context.map().nodes.keys().copied().find(|node| context.raft_role(*node) == "leader")
+}
+
+/// Returns this node's verdicts, with the leader's if it answers.
+pub(crate) async fn cluster_verdicts(context: &dyn AdminContext) -> NodeVerdicts {
+    let of_leader = match map_leader(context) {
+        Some(leader) => inspect_node(context, leader, InspectDiagnosis).await,
+        None => None,
+    };
+    merge_verdicts(&context.verdicts(), of_leader.as_ref().map(|diagnosis| &diagnosis.verdicts))
 }
 
 /// `None` if the node does not answer in time.

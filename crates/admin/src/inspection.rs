@@ -1,7 +1,7 @@
 //! What operators can ask a node about itself, through any other. Since 0.7. No answer needs a majority.
 
 use crate::tasks::NodeTasks;
-use quorate_model::{DatabaseId, Extensible, LinkFault, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Extensible, LinkFault, NodeId, NodeVerdicts, ReplicaId};
 use quorate_proxy::{SessionCounts, TrafficByDatabase};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,9 @@ quorate_transport::requests! {
         Links as InspectLinks -> ProbedLinks => Links,
         /// Whose heartbeats have just arrived.
         Heartbeats as InspectHeartbeats -> BTreeSet<NodeId> => Heartbeats,
+        Diagnosis as InspectDiagnosis -> NodeDiagnosis => { diagnosis = Diagnosis(Extensible(diagnosis)) },
+        /// Whether that node answers a call from the inspected one.
+        Reaches { node: NodeId } as InspectReach -> bool => Reaches,
     }
 }
 
@@ -51,6 +54,8 @@ impl Inspection {
             | Inspection::Pauses
             | Inspection::StuckSyncs
             | Inspection::Heartbeats
+            | Inspection::Diagnosis
+            | Inspection::Reaches { .. }
             | Inspection::Tasks { only_problems: true }
             | Inspection::Arrivals { .. } => Duration::from_secs(1),
             Inspection::Log { .. }
@@ -79,6 +84,20 @@ pub enum Inspected {
     Tasks(Extensible<NodeTasks>),
     Links(ProbedLinks),
     Heartbeats(BTreeSet<NodeId>),
+    Diagnosis(Extensible<NodeDiagnosis>),
+    Reaches(bool),
+}
+
+/// What a node has concluded from its own measurements and those of its neighbours.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeDiagnosis {
+    pub verdicts: NodeVerdicts,
+    /// The databases whose commits keep pausing at a primary on this node.
+    pub slow_databases: BTreeSet<DatabaseId>,
+    /// The standbys on this node that have been sent WAL and flush none of it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stuck_standbys: BTreeSet<ReplicaId>,
 }
 
 /// The nodes that one node has probed, each with the link's fault if it has one.

@@ -26,6 +26,14 @@ pub fn faulty_postgres(installed: impl Iterator<Item = Version>) -> String {
     Vec::from_iter(installed.filter_map(describe)).join("; ")
 }
 
+/// Settings whose defaults cannot change, because older clusters rely on them.
+pub fn new_cluster_settings() -> Command {
+    let settings =
+        [(TLS_SETTING, TlsRule::Remote.name()), (quorate_model::settings::BALANCE.name, "primaries")];
+    Command::SetClusterSettings(settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
+}
+
+#[deprecated(note = "use `new_cluster_settings`")]
 pub fn new_cluster_tls() -> Command {
     Command::SetClusterSettings([(TLS_SETTING.to_owned(), TlsRule::Remote.name().to_owned())].into())
 }

@@ -1,7 +1,7 @@
 //! Finds the problems of nodes and databases. Pure.
 
 use crate::context::RingRow;
-use crate::inspection::NodePauses;
+use crate::inspection::{NodeDiagnosis, NodePauses};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject, statement_name};
 use crate::timestamp::iso8601;
 use crate::verdicts::{fault_problem, is_out_of_sight, present_fault};
@@ -113,6 +113,9 @@ pub struct ClusterSurvey<'a> {
     pub ring: &'a [RingRow],
     /// The nodes whose heartbeats reach some node. It is empty while the ring suspects nobody.
     pub heard: &'a BTreeSet<NodeId>,
+    /// The nodes that do not answer this node's calls, but answer another's.
+    pub reached: &'a BTreeSet<NodeId>,
+    pub diagnoses: &'a BTreeMap<NodeId, NodeDiagnosis>,
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
     /// The nodes that have sent their replicas' reports.
     pub reporting: &'a BTreeSet<NodeId>,
@@ -136,6 +139,9 @@ impl ClusterSurvey<'_> {
         let mut all = Vec::from_iter(self.fault_or_silence(id));
         if all.is_empty() {
             all.extend(self.suspect_links(id));
+        }
+        if id == self.me {
+            all.extend(self.reached.iter().map(|peer| ProblemKind::LinkSuspect { peer: map.name_of(*peer) }));
         }
         all.extend(self.disks.get(&id).into_iter().flatten().filter_map(of_disk));
         if all.iter().any(|kind| matches!(kind, ProblemKind::DiskFailing { .. })) {
@@ -190,7 +196,7 @@ impl ClusterSurvey<'_> {
     fn silence(&self, node: NodeId) -> Option<ProblemKind> {
         let answers = self.disks.contains_key(&node);
         let Some(suspected) = self.ring.iter().find(|row| row.node == node && row.state != "alive") else {
-            return (!answers).then_some(ProblemKind::NodeUnreachable);
+            return (!answers && !self.reached.contains(&node)).then_some(ProblemKind::NodeUnreachable);
         };
         if self.heard.contains(&node) {
             let is_explained = answers || suspected.reported_by == Some(self.me);
@@ -235,9 +241,15 @@ impl ClusterSurvey<'_> {
         if let Some(record) = database.replicas.get(&replica).filter(|record| self.is_unseen(record.node)) {
             return record.state == ReplicaState::Up;
         }
+        let is_stuck_on = |node: NodeId| {
+            self.diagnoses.get(&node).is_some_and(|found| found.stuck_standbys.contains(&replica))
+        };
         self.reports.get(&replica).is_some_and(|report| match replica == database.current.primary {
             true => report.is_healthy(),
-            false => follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() }),
+            false => {
+                !is_stuck_on(report.node)
+                    && follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() })
+            }
         })
     }
 
@@ -279,6 +291,7 @@ impl ClusterSurvey<'_> {
             .or(damage)
             .or_else(|| lacks_copies.then(|| problem(ProblemKind::CopiesMissing { missing: missing() })))
             .or(wraparound)
+            .or_else(|| self.slow_commits(database).map(problem))
             .or_else(|| self.of_serving(database).map(problem))
     }
 
@@ -301,7 +314,8 @@ impl ClusterSurvey<'_> {
             return Some(wait);
         }
         if voters < database.current.k as usize {
-            return Some(ProblemKind::CommitsStalled { missing: self.missing_copies(database) });
+            let missing = self.missing_source(database).unwrap_or_else(|| self.missing_copies(database));
+            return Some(ProblemKind::CommitsStalled { missing });
         }
         let throttles = self.throttles.values().filter_map(|report| report.databases.get(&database.id));
         let verdict = throttles.flat_map(|of| &of.verdicts).max_by_key(|verdict| verdict.mode)?;
@@ -317,7 +331,7 @@ impl ClusterSurvey<'_> {
         let details = &report.details;
         let node = || self.map.name_of(report.node);
         if let RunState::Impaired(reason) = &report.run
-            && reason.starts_with(ReplicaFault::NoSessions.describe())
+            && ReplicaFault::decode(&report.run) == Some(ReplicaFault::NoSessions)
         {
             return Some(ProblemKind::LoginsRefused { node: node(), reason: reason.clone() });
         }
@@ -327,8 +341,20 @@ impl ClusterSurvey<'_> {
                 node: node(),
             });
         }
+        if details.is_lock_table_full {
+            return Some(ProblemKind::LockTableFull);
+        }
+        if details.catalog_lock_wait_ms >= LONG_WAIT_MS {
+            return Some(ProblemKind::CatalogLocked { seconds: details.catalog_lock_wait_ms / 1_000 });
+        }
         (details.backend_wait_ms >= LONG_WAIT_MS)
             .then(|| ProblemKind::LoginsWaiting { seconds: details.backend_wait_ms / 1_000, node: node() })
+    }
+
+    fn slow_commits(&self, database: &Database) -> Option<ProblemKind> {
+        let node = database.primary_node()?;
+        let is_slow = self.diagnoses.get(&node)?.slow_databases.contains(&database.id);
+        is_slow.then(|| ProblemKind::CommitsSlow { node: self.map.name_of(node) })
     }
 
     /// The problem of a database that commits on all its copies.
@@ -504,6 +530,20 @@ impl ClusterSurvey<'_> {
             true => ProblemKind::QuorumLost { nodes: silent.join(" or ") },
             false => ProblemKind::FailingOver,
         }
+    }
+
+    /// Names only the primary if all voters are sound and none has a stream, as while the primary shuts down.
+    fn missing_source(&self, database: &Database) -> Option<String> {
+        let node = database.primary_node().filter(|node| present_fault(self.verdicts, *node).is_none())?;
+        let awaits_wal = |voter: &ReplicaId| {
+            self.reports.get(voter).is_some_and(|report| {
+                report.is_healthy()
+                    && report.streaming.is_none()
+                    && self.verdicts.fault(report.node).is_none()
+            })
+        };
+        let all_wait = database.current.voters.iter().all(awaits_wal);
+        all_wait.then(|| format!("WAL from its primary on {}", self.map.name_of(node)))
     }
 
     /// Completes "The database waits for".

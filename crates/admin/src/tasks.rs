@@ -1,6 +1,6 @@
 //! What a node reports of its background tasks.
 
-use quorate_model::{NodeId, PartitionMap};
+use quorate_model::{DatabaseId, NodeId, PartitionMap};
 use quorate_tasks::{TaskActivity, TaskHealth, TaskPanic, TaskStatus};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -144,11 +144,23 @@ impl NodeTasks {
             databases.insert(database.id.to_string(), database);
             databases.extend(database.replicas.keys().map(|replica| (replica.to_string(), database)));
         }
+        let name_of = |id: DatabaseId| map.databases.get(&id).map(|database| map.full_name(database));
         for row in &mut self.rows {
             let database = row.subject.as_ref().and_then(|subject| databases.get(subject));
             row.database = database.map(|database| map.full_name(database));
+            row.last_error = row.last_error.as_deref().map(|error| with_names(error, name_of));
         }
     }
+}
+
+/// Replaces each word that is a database's id. Paths and quoted names stay as they are.
+fn with_names(error: &str, name_of: impl Fn(DatabaseId) -> Option<String>) -> String {
+    let named = |word: &str| {
+        let id = word.trim_end_matches([':', ',', ';', '.']);
+        let name = name_of(DatabaseId(id.strip_prefix('d')?.parse().ok()?))?;
+        Some(word.replacen(id, &name, 1))
+    };
+    Vec::from_iter(error.split(' ').map(|word| named(word).unwrap_or_else(|| word.to_owned()))).join(" ")
 }
 
 #[cfg(test)]
@@ -180,5 +192,11 @@ mod tests {
         let report = NodeTasks::worst_of(rows);
         assert_eq!(report.rows[0].verdict, TaskVerdict::Stuck);
         assert_eq!(report.omitted, 1);
+    }
+
+    #[test]
+    fn an_error_names_its_database() {
+        let name_of = |id: DatabaseId| (id == DatabaseId(2)).then(|| "acme.shop".to_owned());
+        assert_eq!(with_names("d2: d21 does not read /d2", name_of), "acme.shop: d21 does not read /d2");
     }
 }

@@ -5,13 +5,13 @@ use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use quorate_model::{BrokenLink, LinkFault, NodeFault, NodeId, NodeVerdicts, PartitionMap, SqlError};
 use std::collections::BTreeSet;
 
-/// All values of [`verdict_name`].
+/// All values of [`known_verdict`].
 pub const VERDICT_NAMES: [&str; 7] = ["ok", "inbound", "outbound", "cut", "disk", "stale map", "flapping"];
 /// A heartbeat of this age shows that its sender runs now.
 const FRESH_HEARTBEAT_MS: u64 = 300;
 const MAX_LISTED_LINKS: usize = 12;
 
-pub fn verdict_name(fault: Option<NodeFault>) -> &'static str {
+fn verdict_name(fault: Option<NodeFault>) -> &'static str {
     match fault {
         None => "ok",
         Some(NodeFault::Inbound(_)) => "inbound",
@@ -21,6 +21,12 @@ pub fn verdict_name(fault: Option<NodeFault>) -> &'static str {
         Some(NodeFault::StaleMap) => "stale map",
         Some(NodeFault::Flapping) => "flapping",
     }
+}
+
+/// `None` for a node that is not alive and has no known fault. `ring_state` is that of [`RingRow`].
+pub fn known_verdict(verdicts: &NodeVerdicts, node: NodeId, ring_state: &str) -> Option<&'static str> {
+    let fault = verdicts.fault(node);
+    (fault.is_some() || ring_state == "alive").then(|| verdict_name(fault))
 }
 
 /// Completes a sentence about calls.
@@ -43,11 +49,11 @@ pub(crate) fn broken_links(map: &PartitionMap, verdicts: &NodeVerdicts, node: No
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-pub(crate) fn fault_problem(map: &PartitionMap, node: NodeId, fault: NodeFault) -> Problem {
+pub fn fault_problem(map: &PartitionMap, node: NodeId, fault: NodeFault) -> Problem {
     let of_link = |calls: &str, link: LinkFault| ProblemKind::NodeLinkFaulty {
         symptom: format!("{calls} {}", symptom(link)),
         suspects: match link {
-            LinkFault::NoAnswer => "firewall, address and cable",
+            LinkFault::NoAnswer => "firewall, address and cable, and its limit of open files",
             LinkFault::LargePackets => "MTU, that of its switch port, and its packet loss",
             LinkFault::Slow => "load, bandwidth and packet loss",
         },
@@ -61,6 +67,21 @@ pub(crate) fn fault_problem(map: &PartitionMap, node: NodeId, fault: NodeFault) 
         NodeFault::Flapping => ProblemKind::NodeFlapping,
     };
     Problem::new(ProblemSubject::Node(map.name_of(node)), kind)
+}
+
+/// In a large cluster a node judges only its neighbourhood, while the leader hears of every fault.
+pub(crate) fn merge_verdicts(own: &NodeVerdicts, of_leader: Option<&NodeVerdicts>) -> NodeVerdicts {
+    let mut merged = own.clone();
+    let Some(of_leader) = of_leader else { return merged };
+    for (node, fault) in &of_leader.faults {
+        merged.faults.entry(*node).or_insert(*fault);
+    }
+    for link in &of_leader.broken_links {
+        if !own.broken_links.iter().any(|known| (known.from, known.to) == (link.from, link.to)) {
+            merged.broken_links.push(*link);
+        }
+    }
+    merged
 }
 
 /// A node's fault, unless it works again and only stays out.

@@ -295,9 +295,9 @@ pub struct ThrottleConfig {
     pub memory_soft_percent: u64,
     /// Likewise.
     pub memory_hard_percent: u64,
-    /// Milliseconds that more than one in ten flushes of a cycle take.
+    /// Milliseconds beyond which a flush is slow. While flushes are often slow, heavy writers wait for their neighbours.
     pub flush_soft_ms: u64,
-    /// Likewise.
+    /// Milliseconds that more than one in ten flushes of a cycle take.
     pub flush_hard_ms: u64,
     /// The time in which some process waits for a disk, in percent, from `/proc/pressure/io`.
     pub io_soft_percent: u64,

@@ -122,6 +122,16 @@ impl GateControl for GateBridge {
         self.gates.find(database)?.take_slow_login()
     }
 
+    fn take_client_use(&self, database: DatabaseId) -> bool {
+        self.gates.find(database).is_some_and(|gate| gate.take_client_use())
+    }
+
+    fn set_last_use(&self, database: DatabaseId, at: std::time::Instant) {
+        if let Some(gate) = self.gates.find(database) {
+            gate.set_last_use(at);
+        }
+    }
+
     fn renew_leases(&self) {
         if let Some(ring) = self.ring.get() {
             ring.renew_now();

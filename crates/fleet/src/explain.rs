@@ -152,6 +152,7 @@ impl Layout<'_> {
             StepReason::Promise => format!("{from} has promised more than it has"),
             StepReason::Drain => format!("{from} is drained"),
             StepReason::Undrain => format!("the primary was on {to} before its drain"),
+            StepReason::Return => format!("{to} is back, and lacks primaries"),
             StepReason::Primaries => compare(Measure::Primaries, |count| count.to_string()),
             StepReason::Copies => compare(Measure::Copies, |count| count.to_string()),
             StepReason::Cpu => compare(Measure::Cpu, |millicores| Unit::Cores.show(millicores)),

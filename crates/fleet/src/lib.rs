@@ -15,6 +15,7 @@ mod observations;
 mod placement;
 mod planner;
 mod reconciler;
+mod returns;
 mod rules;
 mod settings;
 #[cfg(test)]

@@ -6,7 +6,8 @@ use crate::rules::Strictness;
 use quorate_model::configuration::SINGLE_COPY;
 use quorate_model::facts::WANTED_COPIES;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
-use quorate_model::{DatabaseName, Facts, Feature, NodeId, SqlError, needs};
+use quorate_model::{DatabaseName, Facts, Feature, NodeId, OperationKind, PartitionMap, SqlError, needs};
+use quorate_tasks::MAX_WAITING_WORK;
 use std::collections::BTreeSet;
 
 /// The primary and two secondaries.
@@ -30,6 +31,18 @@ impl Placement {
         }
         let message = "a fault domain is down, so the database has two replicas until that returns";
         WANTED_COPIES.of(Some(&self.facts)).map(|_| SqlError::warning(message))
+    }
+
+    /// Refuses a creation that the work queue of its primary's node has no room for.
+    pub fn check_queue(&self, map: &PartitionMap) -> Result<(), SqlError> {
+        let Some(&node) = self.nodes.first() else { return Ok(()) };
+        let primaries = map.databases.on_node(node).filter(|of| of.node_of(of.current.primary) == Some(node));
+        let operations = primaries.filter_map(|of| map.operations.get(&of.operation?));
+        if operations.filter(|of| of.kind == OperationKind::CreateDatabase).count() < MAX_WAITING_WORK {
+            return Ok(());
+        }
+        let message = format!("{MAX_WAITING_WORK} databases are being created on {}", map.name_of(node));
+        Err(SqlError::limit_reached(message).hint("Try again when some of them are ready."))
     }
 }
 

@@ -90,6 +90,8 @@ impl Layout<'_> {
                 self.nodes[node].is_nearly_full,
                 self.update_clashes(kept, node),
                 sharing.is_some() && self.takes_room_of_primary(database, node),
+                // All creations of a burst see the same load, so the cost alone would not spread their primaries.
+                sharing.is_none() && self.scales.surplus(node, Measure::Primaries) >= 1.0,
                 cost.to_bits(),
                 node,
             ))

@@ -4,8 +4,10 @@ use crate::dispatch::next_commands;
 use crate::layout::Layout;
 use crate::observations::Observations;
 use crate::planner::{PlanScope, plan};
+use crate::returns::{PrimaryReturns, left_by_failover};
 use crate::settings::FleetSettings;
-use quorate_model::{Command, DatabaseId, FleetCommand, NodeId, PartitionMap};
+use quorate_model::settings::BALANCE;
+use quorate_model::{Command, DatabaseId, Feature, FleetCommand, NodeId, PartitionMap, SettingOwner};
 use quorate_tasks::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,6 +40,7 @@ pub struct FleetReconciler {
     millicores: BTreeMap<DatabaseId, f64>,
     /// For each database, the steps taken and when the next one is due.
     taken: BTreeMap<DatabaseId, (u32, u64)>,
+    returns: PrimaryReturns,
 }
 
 fn has_work(map: &PartitionMap) -> bool {
@@ -66,6 +69,10 @@ impl FleetReconciler {
     /// Notes the nodes that are up, and tells whether it is time for a round.
     pub fn is_due(&mut self, map: &PartitionMap, nodes: BTreeSet<NodeId>, elapsed_ms: u64) -> bool {
         if nodes != self.nodes || is_restarting(map) {
+            match self.nodes.is_empty() {
+                true => self.returns.update(map, left_by_failover(map), elapsed_ms),
+                false => self.returns.update(map, nodes.difference(&self.nodes).copied(), elapsed_ms),
+            }
             (self.nodes, self.stirred_ms) = (nodes, elapsed_ms);
         }
         let waited_ms = elapsed_ms - self.looked_ms;
@@ -88,6 +95,8 @@ impl FleetReconciler {
     ) -> Vec<(String, Command)> {
         self.smooth(&mut seen, elapsed_ms);
         (self.looked_ms, self.looked_at) = (elapsed_ms, mark(map));
+        let unwell = seen.nodes.iter().filter(|(_, node)| node.is_faulty || node.is_impaired);
+        self.returns.update(map, unwell.map(|(id, _)| *id), elapsed_ms);
         let mut layout = Layout::of(map, &seen);
         let is_paused = |id| self.taken.get(&id).is_some_and(|(_, due_ms)| *due_ms > elapsed_ms);
         let steps = next_commands(&mut layout, unix_ms, is_paused);
@@ -120,10 +129,14 @@ impl FleetReconciler {
         }
         layout.let_rest(unix_ms);
         let is_whole = map.nodes.len() == seen.nodes.len() || layout.databases.iter().all(|d| d.is_settled);
-        let steps = plan(
+        let mut steps = plan(
             &mut layout,
             if settings.is_automatic && is_whole { PlanScope::All } else { PlanScope::Rules },
         );
+        let returns_primaries = map.setting(SettingOwner::Cluster, &BALANCE).text == "primaries";
+        if steps.is_empty() && returns_primaries && map.supports(Feature::Density) {
+            steps = self.returns.plan(&mut layout, elapsed_ms, quiet_ms(&settings));
+        }
         let line = format!("a plan of {} steps begins; SHOW PLAN lists them", steps.len());
         Vec::from_iter((!steps.is_empty()).then_some((line, Command::Fleet(FleetCommand::BeginPlan(steps)))))
     }

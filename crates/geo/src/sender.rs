@@ -75,7 +75,10 @@ async fn sample(
         && database.primary().is_some()
     {
         let (at, whole_until_ms) = (Instant::now(), unix_ms());
-        let flushed = instance.progress().await.ok().filter(|progress| !progress.in_recovery)?.flush_lsn;
+        let flushed = match node.parts.agent.idle_wal_end(instance.replica()) {
+            Some(end) => end,
+            None => instance.progress().await.ok().filter(|progress| !progress.in_recovery)?.flush_lsn,
+        };
         if node.parts.agent.confirm(database.id, term).await {
             *last = Some((at, term, HeldWal { flushed, whole_until_ms }));
         }

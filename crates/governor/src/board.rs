@@ -1,7 +1,7 @@
 //! What the governor's tasks know together: each local replica's objective, use and verdicts. A change reaches the gate
 //! before the call returns.
 
-use super::records::{Attention, Condition, Judged, Ruling, Tenant, Usage};
+use super::records::{Attention, Condition, Judged, Ruling, Tenant, ThrottleFigures, Usage};
 use super::siblings::{Siblings, UseReport};
 use parking_lot::Mutex;
 use quorate_clock::boot_now;
@@ -51,6 +51,7 @@ struct State {
     siblings: Siblings,
     /// The servers whose statements take turns without a limit of their own.
     crowding: BTreeSet<ServerId>,
+    heavy_writers: BTreeSet<DatabaseId>,
 }
 
 pub struct Board {
@@ -62,6 +63,7 @@ pub struct Board {
     pub ruling_changes: watch::Sender<()>,
     /// Notified by each ruling that has a verdict about the disk's space.
     pub(crate) space_verdict: Arc<Notify>,
+    pub figures: Mutex<BTreeMap<DatabaseId, ThrottleFigures>>,
     state: Mutex<State>,
 }
 
@@ -74,6 +76,10 @@ pub struct WatchRound {
     pub attention: Attention,
     pub changed: Arc<WatchSignals>,
     pub reported_bytes: u64,
+    /// The database writes much while others commit.
+    pub is_heavy_writer: bool,
+    /// The lowest WAL rate to which a slow disk of any node limits the database.
+    pub disk_share: Option<u64>,
 }
 
 /// One database as operators see it.
@@ -95,6 +101,7 @@ impl Board {
             gates: Arc::clone(gates),
             ruling_changes: watch::Sender::default(),
             space_verdict: Arc::default(),
+            figures: Mutex::default(),
             state: Mutex::default(),
         }
     }
@@ -143,7 +150,13 @@ impl Board {
                     .remove(&database)
                     .filter(|entry| entry.tenant.replica == tenant.replica)
                 {
-                    Some(entry) => Entry { tenant, gate, ..entry },
+                    Some(entry) => {
+                        // A secondary is measured rarely, and may have replayed much since.
+                        if tenant.is_primary && !entry.tenant.is_primary {
+                            entry.changed.size.notify_one();
+                        }
+                        Entry { tenant, gate, ..entry }
+                    }
                     None => {
                         let (usage, of_cycles, of_quota, reported_bytes, changed, incidents) =
                             Default::default();
@@ -170,6 +183,7 @@ impl Board {
                 self.ruling_changes.send_replace(());
             }
             state.attention = ruling.attention;
+            state.heavy_writers = ruling.heavy_writers;
             state.pressures = ruling.pressures;
             state.condition = ruling.condition;
         });
@@ -260,13 +274,17 @@ impl Board {
         let state = self.state.lock();
         let Entry { tenant, gate, of_cycles, changed, reported_bytes, .. } = state.entries.get(&database)?;
         let (gate, changed) = (Arc::clone(gate), Arc::clone(changed));
+        let remote = state.remote.values().flat_map(|(_, verdicts)| verdicts);
+        let verdicts = remote.filter(|(of, _)| *of == database).map(|(_, verdict)| verdict).chain(of_cycles);
         Some(WatchRound {
+            disk_share: verdicts.filter(|verdict| verdict.is_disk_share()).map(|verdict| verdict.share).min(),
             tenant: tenant.clone(),
             gate,
             verdicts: of_cycles.clone(),
             attention: state.attention,
             changed,
             reported_bytes: *reported_bytes,
+            is_heavy_writer: state.heavy_writers.contains(&database),
         })
     }
 

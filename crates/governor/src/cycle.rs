@@ -1,8 +1,9 @@
 //! Runs the throttling cycles of one machine. Pure.
 //!
 //! Space and memory are guarded for everybody, because their end would end instances. A machine that is merely slow
-//! throttles only if one of its databases has limits.
+//! refuses statements only if one of its databases has limits.
 
+use super::disk_shares::DiskShares;
 use super::machine::Readings;
 use super::records::{Attention, Condition, Judged, Ruling};
 use quorate_config::ThrottleConfig;
@@ -28,6 +29,7 @@ pub struct Cycle {
     machine: BTreeMap<Resource, (ServerCycle, Option<Pressure>)>,
     /// The space for its log is each instance's own.
     logs: BTreeMap<DatabaseId, ResourceCycle>,
+    disk_shares: DiskShares,
     last_step: Mark,
     last_cycle: Mark,
     /// Since the last cycle.
@@ -101,6 +103,7 @@ impl Cycle {
                 .map(|resource| (resource, (ServerCycle::new(resource, config.cycle_ms()), None)))
                 .into(),
             logs: BTreeMap::new(),
+            disk_shares: DiskShares::new(config.flush_soft_ms),
             last_step: Mark::default(),
             last_cycle: Mark::default(),
             readings: Vec::new(),
@@ -123,10 +126,18 @@ impl Cycle {
         if now_ms >= self.last_cycle.at_ms + self.config.cycle_ms() {
             self.step_delays(now_ms, all, has_objectives);
         }
+        self.disk_shares.step(now_ms, date_ms, &readings.flush_ms, all);
+        let heavy_writers = self.disk_shares.heavy_writers();
+        attention.has_heavy_writers = !heavy_writers.is_empty();
+        let slowed = self.disk_shares.verdicts(all);
+        let level = |resource: Resource, pressure: Option<Pressure>| {
+            let is_limited = resource == Resource::LogWriteDelay && !slowed.is_empty();
+            pressure.map(|pressure| pressure.level).or(is_limited.then_some(Level::Soft))
+        };
         let pressures: Vec<_> = self
             .machine
             .iter()
-            .map(|(resource, (_, pressure))| (*resource, pressure.map(|p| p.level)))
+            .map(|(resource, (_, pressure))| (*resource, level(*resource, *pressure)))
             .collect();
         // A full disk does not keep a node from relaying.
         let hard = pressures
@@ -144,7 +155,8 @@ impl Cycle {
             format!("{} free, at the {name} threshold of {}", Unit::Bytes.show(free), Unit::Bytes.show(at))
         });
         Ruling {
-            verdicts: self.verdicts(now_ms, date_ms),
+            verdicts: self.verdicts(now_ms, date_ms, slowed),
+            heavy_writers,
             attention,
             pressures,
             condition: Condition { busy, short_of_space },
@@ -240,7 +252,13 @@ impl Cycle {
         self.last_cycle = Mark::new(now_ms, all);
     }
 
-    fn verdicts(&mut self, now_ms: u64, date_ms: u64) -> Vec<(DatabaseId, Verdict)> {
+    /// `slowed` are the rate limits of a slow disk. They take the place of its soft sanctions, and yield to its hard ones.
+    fn verdicts(
+        &mut self,
+        now_ms: u64,
+        date_ms: u64,
+        mut slowed: Vec<(DatabaseId, Verdict)>,
+    ) -> Vec<(DatabaseId, Verdict)> {
         let known = std::mem::take(&mut self.dates);
         let mut verdicts = Vec::new();
         let of_machine =
@@ -249,6 +267,11 @@ impl Cycle {
         for (resource, sanctions) in of_machine.chain(of_logs) {
             for (database, sanction) in sanctions {
                 let Some(judged) = self.last_step.tenants.get(&database) else { continue };
+                match (resource, sanction.level) {
+                    (Resource::LogWriteDelay, Level::Soft) => continue,
+                    (Resource::LogWriteDelay, Level::Hard) => slowed.retain(|(other, _)| *other != database),
+                    _ => {}
+                }
                 let since_ms = known.get(&sanction.since_ms).copied().unwrap_or(date_ms);
                 self.dates.insert(sanction.since_ms, since_ms);
                 let level = sanction.level;
@@ -270,7 +293,7 @@ impl Cycle {
                 verdicts.push((database, verdict));
             }
         }
-        verdicts
+        [verdicts, slowed].concat()
     }
 }
 
@@ -302,7 +325,7 @@ mod tests {
                     is_primary: true,
                     ..Tenant::default()
                 };
-                Judged { tenant, usage, log_position: Some(total), ..Judged::default() }
+                Judged { tenant, usage, log_position: Some(total), wal_end: Some(total), ..Judged::default() }
             };
             cycle.step(second * 1_000, 0, &readings, &[(1, 100 << 20), (2, 10 << 10)].map(judged))
         };
@@ -322,7 +345,8 @@ mod tests {
         assert_eq!(of(Readings { disk: Some((14 * GB, 900 * GB)), ..calm() }), (vec![(1, 257)], false));
         assert_eq!(of(Readings { disk: Some((16 * GB, 900 * GB)), ..calm() }), (vec![], false));
         assert_eq!(of(Readings { disk: Some((GB, 900 * GB)), ..calm() }), (vec![(1, 514), (2, 514)], false));
-        assert_eq!(of(Readings { flush_ms: vec![80], ..calm() }), (vec![(1, 4097)], false));
+        assert_eq!(of(Readings { flush_ms: vec![80; 4], ..calm() }), (vec![(1, 4096)], false));
+        assert_eq!(of(Readings { flush_ms: vec![900], ..calm() }), (vec![(1, 4096), (1, 8194)], true));
         assert_eq!(of(Readings { io_percent: Some(90), ..calm() }), (vec![(1, 32_771)], true));
         assert_eq!(of(Readings { cpu_percent: Some(99), ..calm() }), (vec![(1, 65_536)], false));
         assert_eq!(of(Readings { late_ms: vec![150], ..calm() }), (vec![(1, 131_075)], true));
@@ -332,9 +356,9 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_without_objectives_may_be_slow() {
+    fn a_slow_machine_without_objectives_refuses_nothing() {
         let slow =
             Readings { flush_ms: vec![900], late_ms: vec![900], io_percent: Some(99), ..Readings::default() };
-        assert_eq!(ruling(Objective::default(), slow, 200 * GB), (vec![], false));
+        assert_eq!(ruling(Objective::default(), slow, 200 * GB), (vec![(1, 4096)], false));
     }
 }

@@ -157,7 +157,7 @@ impl VerdictSender {
         for (database, verdict) in board
             .of_secondaries()
             .into_iter()
-            .filter(|(_, verdict)| verdict.mode != Mode::None || verdict.resource == Resource::ReplayLag)
+            .filter(|(_, verdict)| verdict.mode != Mode::None || verdict.wal_rate().is_some())
         {
             let primary =
                 map.databases.get(&database).and_then(|record| record.node_of(record.current.primary));

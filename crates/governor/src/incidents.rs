@@ -1,26 +1,19 @@
 //! Tells operators when throttling begins and ends: in the log, as events and as metrics.
 
 use super::board::{Board, TenantView};
-use metrics::{counter, gauge};
+use super::records::ThrottleFigures;
+use metrics::gauge;
 use quorate_clock::unix_ms;
-use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind};
+use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_tasks::{NextRun, Task, TaskFuture, TaskResult, spawn_once};
 use quorate_throttle::{Level, Mode, Resource, Verdict};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Incidents that this node began: a database reached a limit, or was throttled. `mode` is as in `SHOW THROTTLE`.
-const THROTTLED: &str = "quorate_throttled_total";
-/// The mode of each limited or throttled primary on this node: 0 none, 1 no insert or update, 2 no writes, 3 nothing.
-const MODE: &str = "quorate_throttle_mode";
-/// What a primary on this node uses of the most that its objective allows.
-const USAGE: &str = "quorate_usage_ratio";
-/// Statements of a primary on this node that wait for their turn.
-const WAITING: &str = "quorate_statements_waiting";
 /// How hard this machine is pressed: 0 not, 1 beyond the soft threshold, 2 beyond the hard one.
 const PRESSURE: &str = "quorate_pressure_level";
 /// 1 while memory, a delay or the processors are beyond their hard threshold, else 0.
@@ -42,16 +35,16 @@ pub fn task(board: Arc<Board>, map: MapHandle, stop: &CancellationToken) -> Task
 #[derive(Default)]
 struct Incidents {
     known: BTreeMap<(DatabaseId, Resource), Verdict>,
-    gauged: BTreeSet<Series>,
     proposal: Option<JoinHandle<Result<(), MapError>>>,
     events: Vec<Command>,
 }
 
 impl Incidents {
     async fn record(&mut self, board: &Board, map: &MapHandle) -> TaskResult {
-        let Incidents { known, gauged, proposal, events } = self;
+        let Incidents { known, proposal, events } = self;
         let views = board.views(unix_ms());
-        *gauged = set_gauges(board, &views, std::mem::take(gauged));
+        set_gauges(board);
+        update_figures(&mut board.figures.lock(), &map.last_known(), &views);
         let of_view = |view: &TenantView| {
             Vec::from_iter(view.verdicts.iter().map(|v| ((view.tenant.database, v.resource), v.clone())))
         };
@@ -62,8 +55,13 @@ impl Incidents {
                 .is_none_or(|old| (old.since_ms, old.level) != (verdict.since_ms, verdict.level))
             {
                 board.count_incident(*database, *resource);
-                let (server, name) = labels(&verdict.database);
-                counter!(THROTTLED, "server" => server, "database" => name, "resource" => resource.name(), "mode" => verdict.mode.name()).increment(1);
+                let mut figures = board.figures.lock();
+                *figures
+                    .entry(*database)
+                    .or_default()
+                    .incidents
+                    .entry((*resource, verdict.mode))
+                    .or_default() += 1;
                 events.extend(event(board, *database, verdict, EventKind::Throttled));
             }
         }
@@ -102,6 +100,7 @@ fn event(board: &Board, database: DatabaseId, verdict: &Verdict, kind: EventKind
             Resource::DatabaseSize
                 | Resource::BudgetStorage
                 | Resource::Memory
+                | Resource::LogWriteDelay
                 | Resource::DataReadDelay
                 | Resource::ReplayLag
         )
@@ -130,50 +129,31 @@ fn event(board: &Board, database: DatabaseId, verdict: &Verdict, kind: EventKind
     Some(Command::WithEvent { command: Box::new(Command::Batch(Vec::new())), event })
 }
 
-fn labels(name: &str) -> (String, String) {
-    let (server, database) = name.split_once('.').unwrap_or_default();
-    (server.to_owned(), database.to_owned())
-}
-
-/// A database and one of its resources, or `None` for its mode and queue.
-type Series = (String, Option<Resource>);
-
-/// Returns the series that were set. Those of `before` that are not go back to zero.
-fn set_gauges(board: &Board, views: &[TenantView], before: BTreeSet<Series>) -> BTreeSet<Series> {
+fn set_gauges(board: &Board) {
     gauge!(BUSY).set(u32::from(board.condition().busy.is_some()));
     for (resource, level) in board.pressures() {
         gauge!(PRESSURE, "resource" => resource.name()).set(level.map_or(0, |level| level as u32));
     }
-    let mut values: BTreeMap<Series, (f64, u32)> = BTreeMap::new();
+}
+
+/// The gauges of a database that is no longer limited here go back to zero.
+fn update_figures(all: &mut BTreeMap<DatabaseId, ThrottleFigures>, map: &PartitionMap, views: &[TenantView]) {
+    all.retain(|database, _| map.databases.contains_key(database));
+    for gauges in all.values_mut().filter_map(|figures| figures.gauges.as_mut()) {
+        (gauges.mode, gauges.waiting) = (Mode::None, 0);
+        gauges.usage_ratios.values_mut().for_each(|ratio| *ratio = 0.0);
+    }
     for TenantView { tenant, usage, gate, .. } in
         views.iter().filter(|view| view.tenant.is_primary && view.gate.allowance.is_limited())
     {
         let allowance = &gate.allowance;
-        values.insert(
-            (tenant.name.clone(), None),
-            (f64::from(allowance.mode() as u8), allowance.lane.waiting()),
-        );
+        let gauges = all.entry(tenant.database).or_default().gauges.get_or_insert_default();
+        (gauges.mode, gauges.waiting) = (allowance.mode(), allowance.lane.waiting());
         for (resource, used) in
             usage.shown.clone().into_iter().chain([(Resource::Workers, allowance.lane.active().into())])
         {
-            let ratio = resource
-                .limit()
-                .and_then(|term| tenant.objective.get(term))
-                .map(|most| used as f64 / most as f64);
-            values.extend(ratio.map(|ratio| ((tenant.name.clone(), Some(resource)), (ratio, 0))));
+            let limit = resource.limit().and_then(|term| tenant.objective.get(term));
+            gauges.usage_ratios.extend(limit.map(|limit| (resource, used as f64 / limit as f64)));
         }
     }
-    let now: BTreeSet<Series> = values.keys().cloned().collect();
-    for series @ (name, resource) in now.union(&before) {
-        let ((server, database), (value, waiting)) =
-            (labels(name), values.get(series).copied().unwrap_or_default());
-        if let Some(resource) = resource {
-            gauge!(USAGE, "server" => server, "database" => database, "resource" => resource.name())
-                .set(value);
-        } else {
-            gauge!(MODE, "server" => server.clone(), "database" => database.clone()).set(value);
-            gauge!(WAITING, "server" => server, "database" => database).set(waiting);
-        }
-    }
-    now
 }

@@ -7,6 +7,7 @@
 
 mod board;
 mod cycle;
+mod disk_shares;
 pub mod exchange;
 mod files;
 mod incidents;
@@ -25,7 +26,7 @@ mod watcher;
 mod wraparound;
 
 pub use metering::UsageMeter;
-pub use records::Condition;
+pub use records::{Condition, ThrottleFigures, ThrottleGauges};
 pub use shares::clean_up;
 
 use board::Board;
@@ -188,7 +189,7 @@ struct Governor {
 impl Governor {
     fn new(parts: GovernorParts, board: Arc<Board>) -> Governor {
         Governor {
-            sensors: Sensors::new(parts.replicas_dir.clone(), board.clone()),
+            sensors: Sensors::new(parts.replicas_dir.clone(), board.clone(), parts.agent.clone()),
             cycle: Cycle::new(&parts.config),
             replay: Default::default(),
             wraparound: Default::default(),
@@ -226,6 +227,7 @@ impl Governor {
             let is_current =
                 |report: &&ReplicaReport| report.lag_bytes < CATCHING_UP_BYTES && report.flush_lsn.0 > 0;
             judged.log_position = report.filter(is_current).map(|report| report.flush_lsn.0);
+            judged.wal_end = watcher::wal_end(&self.parts.agent, &judged.tenant).map(|end| end.0);
             judged.ids_left = report.and_then(|report| Some(report.details.wraparound.as_ref()?.ids_left));
             let replays = report.filter(|report| {
                 matches!(report.run, RunState::Running | RunState::Building | RunState::Starting)

@@ -1,10 +1,12 @@
 //! What the machine has, and how hard it is pressed.
 
 use super::board::Board;
+use super::disk_shares::PROBE_PAUSE_MS;
 use parking_lot::Mutex;
 use quorate_config::ThrottleConfig;
 use quorate_model::Facts;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, MEMORY_FACT};
+use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::DiskSpace;
 use quorate_tasks::{NextRun, Task, TaskResult, run_blocking, waiting};
 use quorate_throttle::process::kilobytes;
@@ -16,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 const PROBE_EVERY: Duration = Duration::from_millis(250);
+const QUICK_PROBE_EVERY: Duration = Duration::from_millis(PROBE_PAUSE_MS);
 const PROBE_FILE: &str = ".flush-probe";
 /// A flush that takes longer counts again for each such time.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(1);
@@ -97,16 +100,15 @@ pub struct Sensors {
 }
 
 impl Sensors {
-    pub fn new(replicas_dir: PathBuf, board: Arc<Board>) -> Sensors {
+    pub fn new(replicas_dir: PathBuf, board: Arc<Board>, agent: Agent) -> Sensors {
         let probed: Arc<Mutex<Readings>> = Arc::default();
         let task = |name| {
             Task::new(name).on_change("objectives", board.ruling_changes.subscribe()).woken_by("timer")
         };
-        let flushes = task("governor.probe_flushes")
-            .min_pause(PROBE_EVERY)
-            .repeat((replicas_dir.clone(), board.clone(), probed.clone()), |(path, board, probed)| {
-                Box::pin(probe_flushes(path.clone(), board, probed))
-            });
+        let flushes = task("governor.probe_flushes").min_pause(QUICK_PROBE_EVERY).repeat(
+            (replicas_dir.clone(), agent, board.clone(), probed.clone()),
+            |(path, agent, board, probed)| Box::pin(probe_flushes(path, agent, board, probed)),
+        );
         let timers = task("governor.probe_timers")
             .repeat((board.clone(), probed.clone()), |(board, probed)| Box::pin(probe_timers(board, probed)));
         Sensors {
@@ -143,10 +145,19 @@ async fn probe_timers(board: &Board, probed: &Mutex<Readings>) -> TaskResult {
     Ok(NextRun::Within(Duration::ZERO))
 }
 
-async fn probe_flushes(path: PathBuf, board: &Board, probed: &Mutex<Readings>) -> TaskResult {
-    if !board.config.cycle || !board.attention().has_objectives {
+/// Measures the disk that commits wait for, which is that of `wal_dir` if the node has one.
+async fn probe_flushes(
+    replicas_dir: &Path,
+    agent: &Agent,
+    board: &Board,
+    probed: &Mutex<Readings>,
+) -> TaskResult {
+    let attention = board.attention();
+    if !board.config.cycle || !attention.has_objectives && !attention.has_heavy_writers {
         return Ok(NextRun::OnTrigger);
     }
+    let wal_home = agent.instances().into_iter().find_map(|instance| instance.paths().wal_home.clone());
+    let path = wal_home.as_deref().and_then(Path::parent).unwrap_or(replicas_dir).to_owned();
     let mut flushing = Box::pin(run_blocking(move || flush(&path)));
     let took = loop {
         match timeout(FLUSH_DEADLINE, &mut flushing).await {
@@ -155,7 +166,7 @@ async fn probe_flushes(path: PathBuf, board: &Board, probed: &Mutex<Readings>) -
         }
     };
     probed.lock().flush_ms.extend(took);
-    Ok(NextRun::Within(PROBE_EVERY))
+    Ok(NextRun::Within(if attention.has_heavy_writers { QUICK_PROBE_EVERY } else { PROBE_EVERY }))
 }
 
 /// Does what a commit does, and returns the milliseconds, rounded up. The disk's monitor reports failures.

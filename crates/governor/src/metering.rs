@@ -1,6 +1,7 @@
 //! Adds up what each server uses on this node, and records it in the map for `SHOW USAGE`.
 
 use super::board::Board;
+use super::records::ThrottleFigures;
 use quorate_clock::unix_ms;
 use quorate_model::usage::{Day, ServerUsage, UsageBatch, UsageCounter};
 use quorate_model::{Command, DatabaseId, PartitionMap, ReplicaId, ServerId};
@@ -18,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// A node that crashes loses what it has measured in this time.
 const RECORD_EVERY: Duration = Duration::from_secs(60);
+/// The same for servers that only store data and keep idle sessions.
+const RECORD_IDLE_EVERY: Duration = Duration::from_secs(3_600);
 
 /// Records a node's part of the daily usage.
 pub struct UsageMeter {
@@ -38,14 +41,39 @@ struct UsageSamples {
     /// The last values of the counters that only grow. Those of clients belong to no replica.
     totals: BTreeMap<(DatabaseId, Option<ReplicaId>, UsageCounter), u64>,
     pending: BTreeMap<(Day, ServerId), ServerUsage>,
-    /// The last batch did not reach the map. Other nodes may then have the primaries, and count their storage.
+    /// The map could not be reached last time. Other nodes may then have the primaries, and count their storage.
     is_cut_off: bool,
+}
+
+impl UsageSamples {
+    fn take_pending(
+        &mut self,
+        is_due: impl Fn(&ServerUsage) -> bool,
+    ) -> BTreeMap<(Day, ServerId), ServerUsage> {
+        let (due, kept) = std::mem::take(&mut self.pending).into_iter().partition(|(_, usage)| is_due(usage));
+        self.pending = kept;
+        due
+    }
+}
+
+/// An idle database also takes storage, sessions, and a little CPU time and WAL.
+fn shows_work(usage: &ServerUsage) -> bool {
+    use UsageCounter::*;
+    const IDLE_CPU_MS: u64 = 10_000;
+    const IDLE_BYTES: u64 = 1 << 20;
+    [Transactions, BytesReceived, BytesSent].into_iter().any(|counter| usage.get(counter) > 0)
+        || usage.get(CpuMs) > IDLE_CPU_MS
+        || [WalBytes, GeoSeedBytes, GeoWalBytes].into_iter().any(|counter| usage.get(counter) > IDLE_BYTES)
 }
 
 impl UsageMeter {
     pub(super) fn new(board: Arc<Board>, map: MapHandle, agent: Agent) -> UsageMeter {
         let (sessions, samples, unconfirmed) = Default::default();
         UsageMeter { board, map, agent, sessions, samples, unconfirmed }
+    }
+
+    pub fn throttle_figures(&self) -> BTreeMap<DatabaseId, ThrottleFigures> {
+        self.board.figures.lock().clone()
     }
 
     /// The proxy starts after the governor.
@@ -64,9 +92,14 @@ impl UsageMeter {
             })
             .spawn();
         task("governor.record_usage", RECORD_EVERY)
-            .repeat(self.clone(), |meter| {
+            .repeat((self.clone(), Instant::now()), |(meter, all_recorded_at)| {
                 Box::pin(async move {
-                    match meter.try_record().await {
+                    let with_idle = all_recorded_at.elapsed() >= RECORD_IDLE_EVERY;
+                    let recorded = meter.try_record(|usage| with_idle || shows_work(usage)).await;
+                    if with_idle && recorded.is_ok() {
+                        *all_recorded_at = Instant::now();
+                    }
+                    match recorded {
                         Ok(()) => Ok(NextRun::OnTrigger),
                         Err(error) => error.retry_within(RECORD_EVERY),
                     }
@@ -148,14 +181,21 @@ impl UsageMeter {
 
     /// Returns whether the map has all that this node has measured.
     pub async fn record(&self) -> bool {
-        self.try_record().await.is_ok()
+        self.try_record(|_| true).await.is_ok()
     }
 
-    async fn try_record(&self) -> Result<(), MapError> {
+    async fn try_record(&self, is_due: impl Fn(&ServerUsage) -> bool) -> Result<(), MapError> {
         let mut unconfirmed = self.unconfirmed.lock().await;
         self.confirm(&mut unconfirmed).await?;
         self.sample();
-        let (node, usage) = (self.board.node, std::mem::take(&mut self.samples.lock().pending));
+        let usage = self.samples.lock().take_pending(is_due);
+        if usage.is_empty() && !self.samples.lock().pending.is_empty() {
+            // Storage goes on being counted only by a node that has a majority.
+            let reached = self.map.read_barrier().await;
+            self.samples.lock().is_cut_off = reached.is_err();
+            return reached;
+        }
+        let node = self.board.node;
         // By the clock too, because this node's map may lag behind its own last batch.
         let sequence = (self.map.last_known().usage.sequence(node) + 1).max(unix_ms());
         *unconfirmed = (!usage.is_empty()).then_some(UsageBatch { node, sequence, usage });
@@ -169,5 +209,30 @@ impl UsageMeter {
         recorded?;
         *unconfirmed = None;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use UsageCounter::*;
+
+    #[test]
+    fn the_usage_of_an_idle_server_waits_and_is_not_lost() {
+        let amounts = [
+            (StorageKbSeconds, 1 << 40),
+            (SessionMs, 1 << 30),
+            (CpuMs, 120),
+            (Transactions, 1),
+            (WalBytes, 1 << 30),
+        ];
+        let mut samples = UsageSamples::default();
+        for (server, (counter, amount)) in (0..).zip(amounts) {
+            samples.pending.entry((Day::of(0), ServerId(server))).or_default().add(counter, amount);
+        }
+        let servers =
+            |taken: BTreeMap<(Day, ServerId), _>| Vec::from_iter(taken.into_keys().map(|(_, id)| id.0));
+        assert_eq!(servers(samples.take_pending(shows_work)), [3, 4]);
+        assert_eq!(servers(samples.take_pending(|_| true)), [0, 1, 2]);
     }
 }

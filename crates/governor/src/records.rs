@@ -4,7 +4,7 @@ use quorate_model::{DatabaseId, Objective, ReplicaId, ServerId};
 use quorate_throttle::cgroup::CgroupVersion;
 use quorate_throttle::process::ProcessRole;
 use quorate_throttle::replay::ReplayLoad;
-use quorate_throttle::{Level, Resource, Verdict};
+use quorate_throttle::{Level, Mode, Resource, Verdict};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,10 +92,28 @@ impl Usage {
 pub struct Judged {
     pub tenant: Tenant,
     pub usage: Usage,
+    /// `None` while a secondary catches up.
     pub log_position: Option<u64>,
+    /// The end of its WAL, even while a secondary catches up, because that loads the disk too.
+    pub wal_end: Option<u64>,
     pub replay: Option<ReplayLoad>,
     /// Of a primary whose transaction ids are old.
     pub ids_left: Option<u64>,
+}
+
+/// What this node's metrics show of one database, until it is dropped.
+#[derive(Clone, Debug, Default)]
+pub struct ThrottleFigures {
+    pub incidents: BTreeMap<(Resource, Mode), u64>,
+    /// `None` until the database has had a limited primary here.
+    pub gauges: Option<ThrottleGauges>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ThrottleGauges {
+    pub mode: Mode,
+    pub waiting: u32,
+    pub usage_ratios: BTreeMap<Resource, f64>,
 }
 
 /// What the watchers must measure.
@@ -105,6 +123,8 @@ pub struct Attention {
     /// Several servers are here, or somebody has limits.
     pub is_shared: bool,
     pub is_cpu_busy: bool,
+    /// A database writes much while others commit.
+    pub has_heavy_writers: bool,
     pub space_every: Option<Duration>,
     pub is_short_of_memory: bool,
 }
@@ -113,6 +133,8 @@ pub struct Attention {
 pub struct Ruling {
     /// Without the node's name.
     pub verdicts: Vec<(DatabaseId, Verdict)>,
+    /// The databases that write much while others commit.
+    pub heavy_writers: BTreeSet<DatabaseId>,
     pub attention: Attention,
     pub pressures: Vec<(Resource, Option<Level>)>,
     pub condition: Condition,

@@ -64,6 +64,8 @@ features! {
         CronSessions: 0, 10;
         /// Probes and verdicts of nodes, and repairs before a new primary opens.
         Verdicts: 0, 10;
+        /// A bounded lineage, databases that begin from an image, and primaries that return to their node.
+        Density: 0, 10;
     }
     // The checks of these features are deleted in the next release.
     temporary {

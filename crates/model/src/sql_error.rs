@@ -78,6 +78,8 @@ codes! {
 
 impl SqlError {
     pub const NOTICE: &'static str = "00000";
+    /// PostgreSQL's message for a full lock table. Its SQLSTATE, 53200, also stands for a machine without memory.
+    pub const LOCK_TABLE_FULL_MESSAGE: &'static str = "out of shared memory";
 
     pub fn new(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> SqlError {
         let (code, message) = (code.into(), message.into());

@@ -12,6 +12,7 @@ use crate::admin::AdminContext;
 use crate::reachability::Reachability;
 use quorate_admin::disk_problem;
 use quorate_admin::problems::{Problem, ProblemSubject};
+use quorate_admin::verdicts::fault_problem;
 use quorate_model::{DiskReport, NodeFault, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::{NextRun, Task, TaskFuture};
 use std::convert::Infallible;
@@ -133,19 +134,20 @@ fn decide_readiness(is_overdue: bool, reachability: &Reachability) -> Readiness 
 }
 
 fn readiness_by_verdicts(node: NodeId, verdicts: &NodeVerdicts, map: &PartitionMap) -> Option<Readiness> {
-    let cut = || verdicts.unreachable_primary(node, map).map(|peer| NodeFault::Cut { peer });
-    let reason = match verdicts.fault(node).or_else(cut)? {
-        NodeFault::Inbound(_) => "cut off: the other nodes' calls to it fail or are slow".to_owned(),
-        NodeFault::Outbound(_) => "cut off: its calls to the other nodes fail or are slow".to_owned(),
-        NodeFault::Cut { peer } => {
-            let name = map.nodes.get(&peer).map_or_else(|| peer.to_string(), |record| record.name.clone());
-            format!("cut off: its link with {name} is broken")
-        }
-        NodeFault::Disk => "faulty: its disk is far slower than those of the other nodes".to_owned(),
-        NodeFault::StaleMap => "faulty: its copy of the partition map does not advance".to_owned(),
-        NodeFault::Flapping => "faulty: it has failed repeatedly, and stays out for a while".to_owned(),
+    // If only a primary is out of reach, it is that primary's node which stands back.
+    let cut = || verdicts.unreachable_primary(node, map).map(|other| (other, NodeFault::Cut { peer: node }));
+    let (subject, fault) = verdicts.fault(node).map(|fault| (node, fault)).or_else(cut)?;
+    let label = match fault {
+        NodeFault::Inbound(_) | NodeFault::Outbound(_) | NodeFault::Cut { .. } => "cut off",
+        NodeFault::Disk | NodeFault::StaleMap | NodeFault::Flapping => "faulty",
     };
-    Some(Readiness::Faulty(format!("{reason}; hint: run quorate status on another node")))
+    let problem = fault_problem(map, subject, fault);
+    let message = problem.message();
+    Some(Readiness::Faulty(format!(
+        "{label}: {}; hint: {}",
+        message.trim_end_matches('.'),
+        problem.next_step()
+    )))
 }
 
 /// Tells what a starting node waits for.
@@ -310,7 +312,8 @@ mod tests {
         {
             let verdicts = NodeVerdicts { faults: [(NodeId(2), fault)].into(), ..NodeVerdicts::new() };
             assert_eq!(readiness_by_verdicts(NodeId(1), &verdicts, &map), None);
-            assert!(readiness_by_verdicts(NodeId(2), &verdicts, &map).unwrap().reason(None).is_some());
+            let reason = readiness_by_verdicts(NodeId(2), &verdicts, &map).unwrap().reason(None).unwrap();
+            assert!(reason.ends_with(&fault_problem(&map, NodeId(2), fault).next_step()), "{reason}");
         }
     }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const MAX_BYTES: usize = 1 << 20;
+/// A writer that needs this long for one line is blocked, or has ended.
+const BLOCKED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct LogQueue {
@@ -21,8 +23,8 @@ struct QueuedLines {
     bytes: usize,
     /// The lines that were dropped since the last one written.
     dropped: u64,
-    /// A line is queued or being written.
-    is_busy: bool,
+    /// While a line is queued or being written, the writer has made no progress since then.
+    busy_since: Option<Instant>,
     /// A flush has timed out, and the writer has not caught up since.
     is_behind: bool,
 }
@@ -51,7 +53,7 @@ impl LogQueue {
             state.dropped += 1;
         }
         state.lines.push_back(line);
-        state.is_busy = true;
+        state.busy_since.get_or_insert_with(Instant::now);
         self.pushed.notify_one();
     }
 
@@ -59,8 +61,8 @@ impl LogQueue {
     pub(crate) fn flush(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
         let mut state = self.state.lock();
-        if state.is_busy && self.drained.wait_until(&mut state, deadline).timed_out() {
-            state.is_behind = state.is_busy;
+        if state.busy_since.is_some() && self.drained.wait_until(&mut state, deadline).timed_out() {
+            state.is_behind = state.busy_since.is_some();
         }
     }
 
@@ -68,11 +70,16 @@ impl LogQueue {
         self.state.lock().is_behind
     }
 
+    pub(crate) fn is_blocked(&self, now: Instant) -> bool {
+        self.state.lock().busy_since.is_some_and(|since| now >= since + BLOCKED_AFTER)
+    }
+
     fn next_line(&self) -> Vec<u8> {
         let mut state = self.state.lock();
         loop {
             if let Some(line) = state.lines.pop_front() {
                 state.bytes -= line.len();
+                state.busy_since = Some(Instant::now());
                 let dropped = std::mem::take(&mut state.dropped);
                 if dropped == 0 {
                     return line;
@@ -80,7 +87,7 @@ impl LogQueue {
                 let notice = format!("WARN {dropped} log lines were dropped, because stderr was blocked\n");
                 return [notice.into_bytes(), line].concat();
             }
-            state.is_busy = false;
+            state.busy_since = None;
             state.is_behind = false;
             self.drained.notify_all();
             self.pushed.wait(&mut state);
@@ -91,6 +98,22 @@ impl LogQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_writer_is_blocked_only_while_a_line_waits_for_it() {
+        let without_writer = LogQueue::default();
+        let before = Instant::now();
+        without_writer.push(vec![1]);
+        let later = Instant::now() + BLOCKED_AFTER;
+        without_writer.push(vec![2]);
+        assert!(!without_writer.is_blocked(before));
+        assert!(without_writer.is_blocked(later));
+
+        let working = LogQueue::start(io::sink()).unwrap();
+        working.push(vec![1]);
+        working.flush(Duration::from_secs(60));
+        assert!(!working.is_blocked(Instant::now() + BLOCKED_AFTER));
+    }
 
     #[test]
     fn the_oldest_lines_are_dropped_and_counted() {

@@ -8,15 +8,16 @@ mod exposition;
 mod operations;
 mod postgres;
 mod tasks;
+mod tenants;
 
 pub use databases::{DATABASE_SERIES, DatabaseMetrics};
 pub use postgres::POSTGRES_SERIES;
 pub use tasks::TASK_SERIES;
 pub(crate) use tasks::record_last_exit;
+pub use tenants::TENANT_SERIES;
 
 use crate::admin::AdminContext;
-use crate::admin::verdicts::{VERDICT_NAMES, verdict_name};
-use crate::availability::gauges::AvailabilityGauges;
+use crate::admin::verdicts::{VERDICT_NAMES, known_verdict};
 use crate::governor::machine;
 use metrics::{counter, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
@@ -138,12 +139,11 @@ pub fn start(context: Arc<dyn AdminContext>, stop: &CancellationToken) {
     Task::new("metrics.observe_cluster")
         .every(OBSERVE)
         .until(stop)
-        .repeat((context, AvailabilityGauges::default()), move |(context, availability)| {
+        .repeat(context, move |context| {
             Box::pin(async move {
                 let now = context.map_watch().borrow().clone();
                 operations::observe(&now, context.now_ms());
                 observe(&now, &**context, me);
-                availability.observe(&now, context.now_ms());
                 Ok(NextRun::OnTrigger)
             })
         })
@@ -244,12 +244,13 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
     let running = map.operations.values().filter(|o| !o.state.is_over()).count() + map.running_jobs().count();
     gauge!(OPERATIONS_RUNNING).set(running as f64);
     let verdicts = context.verdicts();
+    let ring = context.ring();
     for name in VERDICT_NAMES {
-        let count = map.nodes.keys().filter(|node| verdict_name(verdicts.fault(**node)) == name).count();
+        let count =
+            ring.iter().filter(|row| known_verdict(&verdicts, row.node, &row.state) == Some(name)).count();
         gauge!(NODE_VERDICTS, "verdict" => name).set(count as f64);
     }
     gauge!(BROKEN_LINKS).set(verdicts.broken_links.len() as f64);
-    let ring = context.ring();
     for state in ["alive", "suspect", "down"] {
         gauge!(NODES, "state" => state).set(ring.iter().filter(|r| r.state == state).count() as f64);
     }

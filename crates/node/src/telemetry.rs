@@ -5,12 +5,12 @@
 use crate::log_queue::LogQueue;
 use crate::metrics;
 use metrics_exporter_prometheus::PrometheusHandle;
-use quorate_tasks::{NextRun, Task};
+use quorate_tasks::{NextRun, Task, TaskFuture};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{IsTerminal, Write};
 use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
@@ -49,6 +49,7 @@ const UPKEEP: Duration = Duration::from_secs(5);
 const URGENT_WAIT: Duration = Duration::from_millis(20);
 /// How long a process that ends waits for its log.
 const EXIT_WAIT: Duration = Duration::from_secs(2);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Until it is set, lines go straight to stderr.
 static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
@@ -81,6 +82,20 @@ pub fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.flush(EXIT_WAIT);
     }
+}
+
+/// Fails while the log's thread writes nothing. That thread cannot be a task, because it outlives the runtime.
+pub(crate) fn log_check_task() -> TaskFuture {
+    Task::new("node.check_log").every(LOG_CHECK_INTERVAL).repeat((), |_| {
+        Box::pin(async {
+            if QUEUE.get().is_some_and(|queue| queue.is_blocked(Instant::now())) {
+                return Err(
+                    "the log is not written, because stderr is blocked or its thread has ended".into()
+                );
+            }
+            Ok(NextRun::OnTrigger)
+        })
+    })
 }
 
 /// The standard hook writes to stderr itself, and would block with it.

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +57,7 @@ struct Inner {
     /// The voters and the map as the disk had them at the start.
     stored_voters: BTreeSet<NodeId>,
     stored_map: Arc<PartitionMap>,
+    placing: Arc<Mutex<()>>,
     peers: Arc<dyn PeerNetwork>,
     /// `None` until Raft first starts.
     run: watch::Receiver<Option<RaftHandles>>,
@@ -135,6 +136,7 @@ impl MapHandle {
         let handle = MapHandle(Arc::new(Inner {
             node,
             stored_voters: if stored.is_empty() { first_voters } else { stored },
+            placing: Arc::default(),
             stored_map,
             peers,
             run,
@@ -168,6 +170,13 @@ impl MapHandle {
         self.0.map.clone()
     }
 
+    /// Hold this from reading the map until a new database is in it, so that the next placement at this node counts it.
+    /// Only balance depends on that, so after a long wait the caller goes on without.
+    pub async fn placement_turn(&self) -> Option<OwnedMutexGuard<()>> {
+        const LONGEST_WAIT: Duration = Duration::from_secs(10);
+        timeout(LONGEST_WAIT, self.0.placing.clone().lock_owned()).await.ok()
+    }
+
     /// The newest map that this node has, also before it has reached a majority. Only for showing: until Raft runs, it
     /// comes from a disk that may be outdated.
     pub fn last_known(&self) -> Arc<PartitionMap> {
@@ -180,6 +189,13 @@ impl MapHandle {
         let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
         let voters: BTreeSet<_> = membership.iter().flat_map(|m| m.voter_ids()).map(NodeId).collect();
         if voters.is_empty() { self.0.stored_voters.clone() } else { voters }
+    }
+
+    /// Whether this node knows of a change of voters that still needs a majority of the former voters too.
+    pub fn is_changing_voters(&self) -> bool {
+        let run = self.0.run.borrow().clone();
+        let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
+        membership.is_some_and(|m| m.membership().get_joint_config().len() > 1)
     }
 
     /// Changes with Raft's voters and learners, and when Raft starts, which also changes [`MapHandle::last_known`].

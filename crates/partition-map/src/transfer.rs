@@ -3,6 +3,7 @@
 //! openraft repeats a request that timed out, unchanged. With a fixed deadline a follower on a slow link would never
 //! catch up, and the repetitions would fill its link.
 
+use quorate_tasks::Backoff;
 use std::time::Duration;
 
 /// The rate that a first attempt allows for, about 1 Mbit/s.
@@ -20,9 +21,9 @@ pub(crate) struct TransferAllowance {
 
 impl TransferAllowance {
     pub(crate) fn time_for(self, bytes: u64) -> Duration {
-        let factor: u32 = 1 << self.doublings;
         let sending = Duration::from_millis(bytes / BYTES_PER_MS);
-        (sending * factor + ROUND_TRIP * (factor - 1)).min(LONGEST_TRANSFER)
+        let backoff = Backoff::new(sending + ROUND_TRIP, LONGEST_TRANSFER + ROUND_TRIP);
+        backoff.delay_after(self.doublings + 1).saturating_sub(ROUND_TRIP)
     }
 
     pub(crate) fn record_timeout(&mut self) {

@@ -5,4 +5,5 @@ pub mod page;
 pub mod process;
 pub mod record;
 pub mod relation;
+pub mod suspect_file;
 pub mod wal;

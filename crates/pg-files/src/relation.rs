@@ -7,16 +7,18 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 /// Of one file of a relation.
-const SEGMENT_PAGES: u32 = 131_072;
+pub(crate) const SEGMENT_PAGES: u32 = 131_072;
 const CHUNK_BYTES: usize = 128 * PAGE_BYTES;
 /// Of one read. Any that is damage condemns the replica.
 const MAX_ZERO_RUNS: usize = 16;
+const OWNER_READS_AND_WRITES: u32 = 0o600;
+const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
 
-fn parse(database: u32, name: &str) -> Option<RelationFile> {
+pub(crate) fn parse(database: u32, name: &str) -> Option<RelationFile> {
     let (name, segment) = name.split_once('.').unwrap_or((name, "0"));
     let (node, fork) = name.split_at(name.find('_').unwrap_or(name.len()));
     let fork = FORKS.iter().position(|known| *known == fork)? as u8;
@@ -44,6 +46,16 @@ pub fn list(data: &Path) -> io::Result<Vec<(RelationFile, u32)>> {
     Ok(files)
 }
 
+/// Whether the owner or the permissions of a file or its directory keep out PostgreSQL, which runs as `user` and opens
+/// every relation for reading and writing. A daemon that runs as root cannot tell this by opening the file.
+pub fn is_forbidden(data: &Path, user: u32, file: RelationFile) -> bool {
+    let forbids = |found: std::fs::Metadata| match found.uid() == user {
+        true => found.mode() & OWNER_READS_AND_WRITES != OWNER_READS_AND_WRITES,
+        false => found.mode() & GROUP_OR_OTHERS_WRITE == 0,
+    };
+    data.join(file.to_string()).ancestors().take(2).any(|path| path.symlink_metadata().is_ok_and(forbids))
+}
+
 /// Reads those of the pages that exist. A page that is being written can look bad once.
 pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<PagesRead> {
     let mut found = PagesRead::default();
@@ -52,6 +64,9 @@ pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<Pa
         Err(error) if is_damage(&error) => return Ok(PagesRead { bad: Some(pages), ..found }),
         opened => opened?,
     };
+    if is_forbidden(data, data.metadata()?.uid(), file) {
+        return Ok(PagesRead { bad: Some(pages), ..found });
+    }
     // This reads the disk itself, and evicts nothing from the page cache. Some file systems refuse it.
     let _ = rustix::fs::fcntl_setfl(&opened, OFlags::DIRECT);
     let mut buffer = vec![0; CHUNK_BYTES.min(pages.len() * PAGE_BYTES) + PAGE_BYTES];
@@ -78,9 +93,12 @@ pub fn read(data: &Path, file: RelationFile, pages: Range<u32>) -> io::Result<Pa
     Ok(found)
 }
 
-/// File systems report their own corruption as EUCLEAN or EBADMSG.
+/// File systems report their own corruption as EUCLEAN or EBADMSG. A forbidden file is as useless as a corrupt one.
 fn is_damage(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG | Errno::ACCESS | Errno::PERM)
+    )
 }
 
 fn note(found: &mut PagesRead, page: &[u8; PAGE_BYTES], number: u32, first_of_file: u32) {
@@ -103,6 +121,27 @@ fn note(found: &mut PagesRead, page: &[u8; PAGE_BYTES], number: u32, first_of_fi
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_file_that_postgres_cannot_open_is_damaged() {
+        let data = tempfile::tempdir().unwrap();
+        let file = RelationFile { database: 5, node: 2601, fork: 0, segment: 0 };
+        let path = data.path().join(file.to_string());
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, [0; PAGE_BYTES]).unwrap();
+        assert_eq!(read(data.path(), file, 0..1).unwrap().bad, None);
+        let directory = path.parent().unwrap();
+        for (changed, forbidden, usual) in
+            [(&*path, 0o000, 0o600), (&path, 0o400, 0o600), (directory, 0o500, 0o700)]
+        {
+            for (mode, bad) in [(forbidden, Some(0..1)), (usual, None)] {
+                std::fs::set_permissions(changed, std::fs::Permissions::from_mode(mode)).unwrap();
+                assert_eq!(read(data.path(), file, 0..1).unwrap().bad, bad, "{changed:?} with {mode:o}");
+            }
+        }
+        assert!(is_forbidden(data.path(), path.metadata().unwrap().uid() + 1, file));
+    }
 
     #[test]
     fn only_the_files_of_permanent_relations_are_listed_and_each_by_its_name() {

@@ -40,7 +40,10 @@ pub struct Tenancy {
 pub struct SyncState {
     /// Of the last sync that succeeded.
     pub seen: Option<(Signature, Instant)>,
+    /// When the last sync began that looked into the tenant's database.
     pub inside_at: Option<Instant>,
+    /// The digest of the server's other databases, if the last sync has left nothing to do.
+    pub listed: Option<u64>,
     /// A change that a sync took back before its session asked.
     pub refusal: Option<(SqlError, Instant)>,
 }

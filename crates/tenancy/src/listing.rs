@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::Instant;
 use tokio_postgres::Client;
 
@@ -200,6 +201,17 @@ pub async fn list(
         "UPDATE pg_database SET datistemplate = true WHERE datname = 'quorate' AND NOT datistemplate; COMMIT";
     client.batch_execute(END).await.map_err(from_driver)?;
     Ok(warnings)
+}
+
+/// Changes with whatever [`list`] takes from the map.
+pub fn digest(map: &PartitionMap, own: &Database) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for other in map.databases_of(own.server).filter(|other| other.id != own.id) {
+        (other.id, &other.name, other.is_in_service(), map.has_flag(other.id, &REFUSES_LOGINS))
+            .hash(&mut hasher);
+        (map.database_fact(other.id, LISTED), map.database_value(other.id, &SIZE)).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// The columns of `pg_database`, and what else write.sql takes. `oids`: of this instance's roles, by name.

@@ -39,8 +39,8 @@ pub fn task(tenancy: Arc<Tenancy>, stop: &CancellationToken) -> TaskFuture {
 
 struct PasswordRounds {
     next_round: Instant,
-    /// Whether a sync of each primary is due. It stays due until it succeeds.
-    syncs: BTreeMap<DatabaseId, bool>,
+    /// When each primary's last successful sync began. `None` while one is due.
+    syncs: BTreeMap<DatabaseId, Option<Instant>>,
     seen_id: u64,
 }
 
@@ -49,7 +49,8 @@ impl PasswordRounds {
         let PasswordRounds { next_round, syncs, seen_id } = self;
         let node = tenancy.parts.peers.me();
         let map = tenancy.parts.map.watch().borrow().clone();
-        let is_round = Instant::now() >= *next_round;
+        let began = Instant::now();
+        let is_round = began >= *next_round;
         if is_round {
             *next_round = Instant::now() + LOOK_EVERY;
         }
@@ -62,11 +63,13 @@ impl PasswordRounds {
         let known = std::mem::take(syncs);
         let mut steps = Vec::new();
         for database in here {
-            let is_due = known.get(&database.id).copied().unwrap_or(true)
-                || is_round
-                || grown.contains(&database.server)
+            let synced_at = known.get(&database.id).copied().flatten();
+            let is_idle_since =
+                |at| tenancy.parts.gates.find(database.id).is_some_and(|gate| gate.is_idle_since(at));
+            let is_check_due = is_round || grown.contains(&database.server);
+            let is_due = synced_at.is_none_or(|at| is_check_due && !is_idle_since(at))
                 || map.is_password_due(database.id);
-            syncs.insert(database.id, is_due);
+            syncs.insert(database.id, synced_at.filter(|_| !is_due));
             if is_due {
                 steps.push(follow_in_turn(tenancy, database.id));
             }
@@ -74,13 +77,13 @@ impl PasswordRounds {
         let mut steps = futures::stream::iter(steps).buffer_unordered(AT_ONCE);
         while let Some(done) = steps.next().await {
             progress();
-            syncs.extend(done.map(|database| (database, false)));
+            syncs.extend(done.map(|database| (database, Some(began))));
         }
         let is_unset = |id: DatabaseId| {
             let is_open = tenancy.parts.gates.find(id).is_some_and(|gate| gate.report().is_open());
             is_open && map.is_password_due(id) && !map.databases[&id].is_read_only()
         };
-        let pending = Vec::from_iter(syncs.iter().filter(|(_, is_due)| **is_due).map(|(id, _)| *id));
+        let pending = Vec::from_iter(syncs.iter().filter(|(_, at)| at.is_none()).map(|(id, _)| *id));
         if let Some(id) = pending.iter().find(|id| is_unset(**id)) {
             return Err(format!(
                 "the admin login's password is not set yet in {}",

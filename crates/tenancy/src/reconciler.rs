@@ -11,6 +11,8 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 const SYNCS_AT_ONCE: usize = 4;
+/// With this many creations under way, a server's other databases list new ones at their periodic sync, not one by one.
+const BURST: usize = 3;
 
 pub fn task(tenancy: Arc<Tenancy>, stop: &CancellationToken) -> TaskFuture {
     let turns = Arc::new(Semaphore::new(SYNCS_AT_ONCE));
@@ -72,5 +74,10 @@ fn servers_with_other_names(map: &PartitionMap, earlier: &DatabaseTable) -> BTre
         .changed_since(earlier)
         .into_iter()
         .map(|id| [listed(earlier, id), listed(&map.databases, id)]);
-    pairs.filter(|[before, now]| before != now).flatten().flatten().map(|(server, _)| server).collect()
+    let is_in_burst = |server| map.databases_of(server).filter(|d| d.is_creating()).count() >= BURST;
+    let changed = pairs.filter(|pair| match pair {
+        [None, Some((server, _))] => !is_in_burst(*server),
+        [before, now] => before != now,
+    });
+    changed.flatten().flatten().map(|(server, _)| server).collect()
 }

@@ -129,6 +129,8 @@ pub async fn follow(
     let wanted: Vec<WantedRole> = baseline.wanted(&held, &roles, &unpublished);
     let steps = held.steps_to(&wanted);
     if !steps.is_empty() {
+        // An idle instance neither admits new roles nor has their settings audited.
+        gate.note_use();
         if gate.sync_trouble.lock().is_some() {
             client.batch_execute(SHORT_LOCK_WAIT).await.map_err(from_driver)?;
         }

@@ -1,6 +1,7 @@
 //! The task that syncs one primary whenever it differs from the map.
 
 use crate::context::{Signature, Tenancy};
+use crate::listing;
 use crate::sync::{SyncReason, sync};
 use quorate_model::tenants::IS_NEW;
 use quorate_model::{Database, DatabaseId, PartitionMap};
@@ -14,10 +15,12 @@ use tokio::time::{Instant, sleep, timeout};
 pub const PAUSE: Duration = Duration::from_millis(20);
 /// The wait for another sync, which holds the database's lock.
 const LOCKED_PAUSE: Duration = Duration::from_millis(250);
-/// A function may change roles unnoticed, so every database is synced this often.
+/// A function may change roles unnoticed, so every database in use is synced this often.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Right after a failover, the processors are the sessions'.
 const AFTER_ELECTION: Duration = Duration::from_secs(1);
+/// The first sync also waits this long at most for the elections of other databases.
+const ELECTIONS_WAIT: Duration = Duration::from_secs(3);
 const DEADLINE: Duration = Duration::from_secs(30);
 /// An open database whose syncs have failed for this long is reported.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -70,6 +73,19 @@ pub fn due_in(tenancy: &Tenancy, map: &PartitionMap, database: &Database) -> Opt
     Some(current.map_or(Duration::ZERO, |(_, at)| LOOK_EVERY.saturating_sub(at.elapsed())))
 }
 
+/// Restarts the period of a database in which a sync would find nothing new.
+fn postpone_if_idle(tenancy: &Tenancy, map: &PartitionMap, database: &Database) {
+    let state = tenancy.sync_state(database.id);
+    let Ok(mut state) = state.try_lock() else { return };
+    let gate = tenancy.parts.gates.find(database.id);
+    if gate.zip(state.inside_at).is_some_and(|(gate, at)| gate.is_idle_since(at))
+        && state.listed == Some(listing::digest(map, database))
+        && let Some((_, at)) = &mut state.seen
+    {
+        *at = Instant::now();
+    }
+}
+
 struct RoutineSync {
     tenancy: Arc<Tenancy>,
     id: DatabaseId,
@@ -84,10 +100,16 @@ struct RoutineSync {
 impl RoutineSync {
     async fn run(&mut self) -> TaskResult {
         if let Some(pause) = self.pause.take() {
+            if self.failures == 0 {
+                let mut maps = self.tenancy.parts.map.watch();
+                let node = self.tenancy.parts.peers.me();
+                let _ = timeout(ELECTIONS_WAIT, maps.wait_for(|map| !map.has_election_on(node))).await;
+            }
             waiting("a timer", sleep(pause)).await;
         }
         let map = self.tenancy.map();
         let Some(database) = map.databases.get(&self.id) else { return Ok(NextRun::OnTrigger) };
+        postpone_if_idle(&self.tenancy, &map, database);
         let wait = due_in(&self.tenancy, &map, database).unwrap_or(LOCKED_PAUSE);
         if !self.signal.is_demanded.swap(false, SeqCst) && !wait.is_zero() {
             return Ok(NextRun::Within(wait));

@@ -21,6 +21,7 @@ use quorate_proxy::sql::quote::identifier;
 use quorate_proxy::sql::server::DatabaseStatement;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::error::SqlState;
 
@@ -232,11 +233,15 @@ impl StatementRun<'_> {
         Err(SqlError::unknown_outcome(format!("operation {id} has not ended")).hint("It may still succeed."))
     }
 
+    /// `turn` is released once the map shows the operation.
     async fn operate(
         &self,
         command: TenantCommand,
+        turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<(DatabaseId, Option<OperationState>), SqlError> {
-        match self.tenancy.propose(Command::Tenant(command)).await? {
+        let begun = self.tenancy.propose(Command::Tenant(command)).await?;
+        drop(turn);
+        match begun {
             CommandResult::Operation { id, database } => Ok((database, self.end_of(id).await?)),
             other => Err(SqlError::internal(format!("the map answered {other:?}"))),
         }
@@ -277,12 +282,14 @@ impl StatementRun<'_> {
             facts.extend([TEMPLATE.entry(source)]);
             template = Some(source);
         }
-        let (map, full_name) =
-            (self.tenancy.map(), DatabaseName { server: server.clone(), database: name.to_owned() });
-        let seen = (self.tenancy.parts.observe)(map.clone()).await;
+        let full_name = DatabaseName { server: server.clone(), database: name.to_owned() };
+        let seen = (self.tenancy.parts.observe)(self.tenancy.map()).await;
+        let turn = self.tenancy.parts.map.placement_turn().await;
+        let map = self.tenancy.map();
         let special = SpecialNeeds { needs: needs.clone(), template, ..SpecialNeeds::default() };
-        let Placement { nodes: placement, facts: mut first, warnings } =
-            Layout::of(&map, &seen).place_database(&full_name, &Facts::new(), &special)?;
+        let placed = Layout::of(&map, &seen).place_database(&full_name, &Facts::new(), &special)?;
+        placed.check_queue(&map)?;
+        let Placement { nodes: placement, facts: mut first, warnings } = placed;
         // Only an operator can act on them.
         warnings.iter().for_each(|mismatch| tracing::warn!("{mismatch}"));
         let major = quorate_model::postgres::major_in(&first).unwrap_or_default();
@@ -303,7 +310,7 @@ impl StatementRun<'_> {
             now_ms: unix_ms(),
             facts: first,
         };
-        let (database, end) = self.operate(create).await.map_err(|error| match &*error.code {
+        let (database, end) = self.operate(create, turn).await.map_err(|error| match &*error.code {
             SqlError::LIMIT_REACHED => {
                 error.hint("Drop one, or ask the operator for ALTER SERVER … SET max_databases.")
             }
@@ -391,7 +398,7 @@ impl StatementRun<'_> {
         tracing::info!(server, database = name, user = ?by, "a tenant drops a database");
         self.tenancy.parts.sessions.kill(&sessions).await;
         // Also a drop that fails, for a node that is slow to stop its copy, has freed the name.
-        self.operate(TenantCommand::Drop { server, name, now_ms: unix_ms(), by }).await.map(drop)
+        self.operate(TenantCommand::Drop { server, name, now_ms: unix_ms(), by }, None).await.map(drop)
     }
 
     fn check_other(&self, database: &Database, verb: &str) -> Result<(), SqlError> {

@@ -51,6 +51,8 @@ pub async fn connect(
 pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Result<Outcome, SqlError> {
     let state = tenancy.sync_state(id);
     let mut state = state.lock().await;
+    let began = Instant::now();
+    state.listed = None;
     let (is_routine, is_session) =
         (matches!(reason, SyncReason::Routine), matches!(reason, SyncReason::Session(_)));
     let map = if is_routine { tenancy.map() } else { tenancy.current_map().await? };
@@ -94,7 +96,10 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
     locked.extend((is_password_due && !has_password).then(|| admin.to_owned()));
     let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.is_equipped_like(&signature));
-    if is_session || is_new || !is_equipped || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
+    // The last sync before the database is left alone must see everything.
+    let is_inside_due =
+        |at: Instant| !gate.is_idle_since(at) && (at.elapsed() > INSIDE_EVERY || gate.is_idle_since(began));
+    if is_session || is_new || !is_equipped || state.inside_at.is_none_or(is_inside_due) {
         let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
         let mut all = BTreeSet::from_iter(
             helper_functions::install(&inside.client, admin, &signature.equipment).await?,
@@ -134,7 +139,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await?;
     }
     if has_read_inside {
-        state.inside_at = Some(Instant::now());
+        state.inside_at = Some(began);
     }
     state.seen = Some((signature, Instant::now()));
     if !has_password && !is_password_due {
@@ -145,6 +150,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
         tenancy.found_locked_role.notify_one();
     }
     outcome.warnings.extend(locked.first().map(|role| locked_role(role, &database.name)));
+    state.listed = outcome.warnings.is_empty().then(|| listing::digest(&map, database));
     let refusal = state.refusal.take_if(|_| is_session);
     outcome.error = refusal.filter(|(_, at)| at.elapsed() < REFUSAL_LIFE).map(|(refusal, _)| refusal);
     Ok(outcome)

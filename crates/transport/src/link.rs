@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -122,6 +123,14 @@ impl RpcLink {
 
     pub(crate) fn is_broken(&self) -> bool {
         self.pending.is_broken()
+    }
+
+    /// Fails the calls in flight, unless the connection answers an empty probe within `deadline`.
+    pub(crate) async fn break_if_silent(&self, deadline: Duration) {
+        let probe = self.call(Service::Probe, Bytes::new());
+        if tokio::time::timeout(deadline, probe).await.is_err() {
+            self.pending.fail_all();
+        }
     }
 
     /// Sends a call and waits for its response. The caller sets the timeout.

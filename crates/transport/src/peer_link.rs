@@ -72,12 +72,13 @@ impl PeerLink {
         }
     }
 
-    /// Makes the next call reconnect. Calls in flight finish on the old connection.
-    pub(crate) fn renew(&self) {
+    /// Makes the next call reconnect. Calls in flight finish on the old connection, which is returned.
+    pub(crate) fn renew(&self) -> Option<Arc<RpcLink>> {
         let mut inner = self.inner.lock();
-        if matches!(inner.state, State::Up(_)) {
-            inner.state = State::Idle;
-        }
+        let State::Up(link) = &inner.state else { return None };
+        let former = link.clone();
+        inner.state = State::Idle;
+        Some(former)
     }
 
     pub(crate) fn reset_backoff(&self) {

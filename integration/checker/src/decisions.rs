@@ -47,13 +47,17 @@ pub enum Mutation {
     AllWakeAsPrimaries,
     /// A hung primary is restarted before it is fenced, and its recovery shows unacknowledged commits.
     RestartsWithOpenGate,
+    /// A member keeps no copy of its data, so it fails if its rewind does not finish.
+    KeepsNoOriginal,
+    /// A node repeats a failing rewind for ever.
+    RetriesRewinds,
 }
 
 pub const DAEMON: Decisions =
     Decisions { name: "the daemon's decisions", next: decide::next, mutation: Mutation::None };
 
 /// Each mutant must violate an invariant.
-pub const MUTANTS: [Decisions; 28] = [
+pub const MUTANTS: [Decisions; 34] = [
     Decisions { name: "accept F={S1}", next: accept_one_secondary, ..DAEMON },
     Decisions { name: "sync names before Joint", next: names_before_joint, ..DAEMON },
     Decisions { name: "Stable before the barrier", next: stable_before_barrier, ..DAEMON },
@@ -94,6 +98,12 @@ pub const MUTANTS: [Decisions; 28] = [
         mutation: Mutation::RestartsWithOpenGate,
         ..DAEMON
     },
+    Decisions { name: "never undo a rewind", mutation: Mutation::KeepsNoOriginal, ..DAEMON },
+    Decisions { name: "never reinstate a member", next: never_reinstate, ..DAEMON },
+    Decisions { name: "reinstate before the undo", next: reinstate_before_undo, ..DAEMON },
+    Decisions { name: "reinstate without a fence", next: reinstate_unfenced, ..DAEMON },
+    Decisions { name: "never give up a rewind", mutation: Mutation::RetriesRewinds, ..DAEMON },
+    Decisions { name: "drop a member after a failed rewind", next: drop_after_failed_rewind, ..DAEMON },
 ];
 
 /// Invents a fence reply with an empty WAL from the old primary as soon as one secondary has replied.
@@ -286,4 +296,58 @@ fn leave_out_uncovered(
     let is_marked = matches!(database.replicas[&database.current.primary].state, ReplicaState::Down { .. });
     let next = if is_marked { accept_one_secondary } else { decide::next };
     next(view, database, progress)
+}
+
+/// Leaves a member under repair barred, although the election cannot cover without it.
+fn never_reinstate(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut acts = decide::next(view, database, progress);
+    if matches!(database.phase, Phase::Electing { .. } | Phase::QuorumLost { .. }) {
+        acts.retain(|act| {
+            !matches!(act, Decision::Propose { change: DatabaseChange::MarkReplica { .. }, .. })
+        });
+    }
+    acts
+}
+
+/// Assumes that an incomplete member which answers the fence without a position has its former WAL.
+fn reinstate_before_undo(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
+    let mut progress = progress.clone();
+    for (id, fenced) in &mut progress.fences {
+        if let Some(ReplicaState::Incomplete { floor }) = database.replicas.get(id).map(|r| r.state) {
+            fenced.position = fenced.position.or(Some(floor));
+        }
+    }
+    decide::next(view, database, &progress)
+}
+
+/// Takes a barred member's position from its report, although its rewind may still begin.
+fn reinstate_unfenced(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    let mut progress = progress.clone();
+    for id in database.copies().filter(|r| database.is_barred(*r)) {
+        let position = view.report(id).and_then(|report| report.position);
+        progress.fences.entry(id).or_insert_with(|| Fenced { position, ..empty_reply() });
+    }
+    decide::next(view, database, &progress)
+}
+
+/// Deletes the data of an incomplete member, although the undo of its rewind has made that data whole again.
+fn drop_after_failed_rewind(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
+    let mut acts = decide::next(view, database, progress);
+    for act in &mut acts {
+        if let Decision::Propose { change, .. } = act
+            && let DatabaseChange::MarkReplica { replica, state: ReplicaState::Quarantined } = *change
+            && database.is_barred(replica)
+        {
+            *change = DatabaseChange::DropReplica { replica };
+        }
+    }
+    acts
 }

@@ -218,7 +218,45 @@ pub fn only_member_set_aside_has_it(bounds: &WriteBounds) -> Vec<WriteAction> {
     steps
 }
 
-/// Of two replicas, the former primary is divergent, and is the candidate's only voter. The third node is lost.
+/// Continues [`candidate_loses_its_voter`]: the candidate's node is lost while the former primary is being rewound.
+pub fn rewind_loses_its_source(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there = |state: &WritesState| state.replicas.get(&OLD).is_some_and(|r| r.rewind.is_some());
+    let mut steps = extend_until(bounds, candidate_loses_its_voter(bounds), keeps_power_off, is_there);
+    steps.extend(lose_node_of(NEW));
+    steps
+}
+
+/// Continues [`rewind_loses_its_source`]: the former primary's node restarts before it has undone the rewind.
+pub fn rewind_loses_power(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = rewind_loses_its_source(bounds);
+    steps.extend([WriteAction::PowerOff(NodeId(OLD.0)), WriteAction::PowerOn(NodeId(OLD.0))]);
+    steps
+}
+
+/// The third node returns, and a false suspicion of the candidate begins an election.
+fn suspect_candidate() -> [WriteAction; 4] {
+    let third = NodeId(OTHER.0);
+    [WriteAction::PowerOn(third), WriteAction::Trust(third), WriteAction::Suspect(NodeId(NEW.0)), DECIDE]
+}
+
+/// Continues [`member_is_set_aside`]: the candidate is falsely suspected.
+pub fn candidate_is_suspected(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let mut steps = member_is_set_aside(bounds);
+    steps.extend(suspect_candidate());
+    steps
+}
+
+/// Continues [`candidate_loses_its_voter`]: the former primary is marked incomplete, and the candidate is falsely
+/// suspected. The former primary's node misses the election, so its rewind may still begin.
+pub fn source_is_suspected(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there = |state: &WritesState| state.map.database().is_some_and(|record| record.is_barred(OLD));
+    let mut steps = extend_until(bounds, candidate_loses_its_voter(bounds), keeps_power_off, is_there);
+    steps.push(WriteAction::Freeze(NodeId(OLD.0)));
+    steps.extend(suspect_candidate());
+    steps
+}
+
+/// The former primary is divergent, and is the candidate's only voter. The third node is lost.
 pub fn only_voter_is_divergent(bounds: &WriteBounds) -> Vec<WriteAction> {
     let mut steps = vec![
         WriteAction::Write(OLD),

@@ -1,6 +1,6 @@
 //! Runs a model to completion or to a limit.
 
-use stateright::{Checker, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ pub enum SearchEnd {
     Time(Duration),
 }
 
-/// A violated property and the shortest path found to it.
+/// A violated property and the shortest path found to it. A goal that was not reached has no path.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub property: &'static str,
@@ -46,6 +46,7 @@ pub struct SearchResult {
 }
 
 /// Searches breadth first until a property is violated, no state is left, or the limit is reached.
+/// A `sometimes` property is a goal: it is violated if the whole search finds no such state.
 pub fn run<M>(model: M, limits: SearchLimits) -> SearchResult
 where
     M: Model + Send + Sync + 'static,
@@ -53,6 +54,8 @@ where
     M::Action: Debug + Clone + PartialEq + Send + Sync,
 {
     let began = Instant::now();
+    let mut goals = model.properties();
+    goals.retain(|property| matches!(property.expectation, Expectation::Sometimes));
     let builder = model.checker().threads(limits.threads).finish_when(HasDiscoveries::AnyFailures);
     let builder = match limits.end {
         SearchEnd::States(states) => builder.target_state_count(states),
@@ -64,13 +67,20 @@ where
         SearchEnd::States(states) => checker.state_count() < states,
         SearchEnd::Time(time) => seconds < time,
     };
-    let broken =
-        checker.discoveries().into_iter().min_by_key(|(property, _)| *property).map(|(property, path)| {
-            Counterexample {
-                property,
-                steps: path.into_actions().iter().map(|action| format!("{action:?}")).collect(),
-            }
-        });
+    let mut discoveries = checker.discoveries();
+    let mut missed = None;
+    for goal in goals {
+        if discoveries.remove(goal.name).is_none() && within_limit {
+            missed = Some(Counterexample { property: goal.name, steps: Vec::new() });
+        }
+    }
+    let violated = discoveries.into_iter().min_by_key(|(property, _)| *property).map(|(property, path)| {
+        Counterexample {
+            property,
+            steps: path.into_actions().iter().map(|action| format!("{action:?}")).collect(),
+        }
+    });
+    let broken = violated.or(missed);
     SearchResult {
         states: checker.state_count(),
         unique: checker.unique_state_count(),
@@ -106,8 +116,19 @@ mod tests {
         }
 
         fn properties(&self) -> Vec<Property<Self>> {
-            vec![Property::always("anything", |_, _| true)]
+            vec![
+                Property::always("anything", |_, _| true),
+                Property::sometimes("ten", |_, count: &u32| *count == 10),
+            ]
         }
+    }
+
+    #[test]
+    fn a_search_fails_if_it_misses_a_goal_and_goes_on_if_it_reaches_one() {
+        let limits = SearchLimits { threads: 1, end: SearchEnd::States(20_000) };
+        assert_eq!(run(Counter(9), limits).broken.map(|broken| broken.property), Some("ten"));
+        let reached = run(Counter(5_000), limits);
+        assert!(reached.complete && reached.unique == 5_001, "{reached:?}");
     }
 
     #[test]

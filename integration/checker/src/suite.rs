@@ -6,7 +6,10 @@ use crate::prologue;
 use crate::property;
 use crate::regions::{self, RegionBounds, RegionsModel};
 use crate::run::{SearchEnd, SearchLimits, SearchResult, run};
-use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel, invariants};
+use crate::writes::goals::{
+    ELECTED_AFTER_REWIND, ELECTED_BESIDE_CANDIDATE, ELECTED_WITH_FORMER_WAL, WriteGoal,
+};
+use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel};
 use quorate_model::{NodeId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -16,7 +19,7 @@ use std::time::Duration;
 const HEAL_ONE_IN: u64 = 509;
 /// The same for the small model whose main question is recovery.
 const HEAL_LAST_COPY_ONE_IN: u64 = 5;
-/// The same for the models that recover without one node.
+/// The same for the models that recover without one node, or reinstate a member.
 const HEAL_WITHOUT_NODE_ONE_IN: u64 = 23;
 
 /// For the small models and the mutants: four times the largest. The tests give them only spare processor time, so a
@@ -27,6 +30,12 @@ const LEASES: &str = "leases";
 const REGIONS: &str = "regions";
 const LAST_COPY: &str = "the last copy";
 const DIVERGENT_VOTER: &str = "a divergent voter";
+const REINSTATED_MEMBER: &str = "a member is reinstated";
+const UNDONE_REWIND: &str = "an undone rewind";
+const UNDONE_AT_START: &str = "a rewind undone at a start";
+const REINSTATED_AFTER_FAILURE: &str = "a failed rewind's member is reinstated";
+const SUSPECTED_CANDIDATE: &str = "a suspected candidate";
+const SUSPECTED_SOURCE: &str = "a suspected source";
 
 /// The smaller models, which `make test` checks.
 pub const QUICK_MODELS: [&str; 9] = [
@@ -101,6 +110,8 @@ fn quiet() -> WriteBounds {
         faults: 0,
         kinds: TRANSIENT_FAULTS.into(),
         rewinds: false,
+        undoes_rewinds: false,
+        fails_rewinds: false,
         quorum_lost: false,
         cut_off: BTreeSet::new(),
         leases: false,
@@ -228,9 +239,26 @@ fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction
         divergent_voter("a dropped voter", rebuilt_in_place(1 + some)),
         begun("a lost successor", begin(without_successor, prologue::successor_is_lost)),
         begun("a stuck voter", begin(stuck_voter(some), prologue::third_node_is_lost)),
-        begun("a member is reinstated", reinstated_member(some)),
+        begun(REINSTATED_MEMBER, reinstated_member(some)),
+        begun(UNDONE_REWIND, begin(lost_source(some), prologue::rewind_loses_its_source)),
+        begun(UNDONE_AT_START, begin(lost_source(1 + some), prologue::rewind_loses_power)),
+        without_voter("a failing rewind", failing_rewind(1 + some)),
+        begun(REINSTATED_AFTER_FAILURE, reinstated_after_failure(some)),
+        begun(SUSPECTED_CANDIDATE, suspected_candidate(some)),
+        begun(SUSPECTED_SOURCE, suspected_source(some)),
         ("a stalled primary", WriteBounds { stalls: true, faults: some, ..quiet() }, Vec::new()),
     ]
+}
+
+fn goals_of(model: &str) -> &'static [WriteGoal] {
+    match model {
+        REINSTATED_MEMBER | UNDONE_REWIND | UNDONE_AT_START | REINSTATED_AFTER_FAILURE => {
+            &[ELECTED_WITH_FORMER_WAL]
+        }
+        SUSPECTED_CANDIDATE => &[ELECTED_BESIDE_CANDIDATE],
+        SUSPECTED_SOURCE => &[ELECTED_BESIDE_CANDIDATE, ELECTED_WITH_FORMER_WAL, ELECTED_AFTER_REWIND],
+        _ => &[],
+    }
 }
 
 /// Bounds and prologue.
@@ -279,6 +307,41 @@ fn reinstated_member(more_faults: u8) -> Start {
         ..rebuilt_in_place(1 + more_faults)
     };
     begin(bounds, prologue::only_member_set_aside_has_it)
+}
+
+/// The candidate is gone for good and the third node returns, so recovery needs the data from before the rewind.
+fn lost_source(more_faults: u8) -> WriteBounds {
+    WriteBounds { gone: Some(NodeId(2)), undoes_rewinds: true, ..two_of_three(1 + more_faults) }
+}
+
+/// The only other member cannot be rewound, so it is rebuilt. Its node may forget that it has given up.
+fn failing_rewind(more_faults: u8) -> WriteBounds {
+    WriteBounds {
+        undoes_rewinds: true,
+        fails_rewinds: true,
+        built: 1,
+        kinds: [ModelFault::PowerOff].into(),
+        ..two_of_three(more_faults)
+    }
+}
+
+/// Like [`reinstated_member`], for a member that was set aside after its rewind had failed.
+fn reinstated_after_failure(more_faults: u8) -> Start {
+    let bounds =
+        WriteBounds { gone: Some(NodeId(2)), quorum_lost: true, built: 0, ..failing_rewind(1 + more_faults) };
+    begin(bounds, prologue::only_member_set_aside_has_it)
+}
+
+/// A member that was set aside may be reinstated while the candidate still runs.
+fn suspected_candidate(more_faults: u8) -> Start {
+    let bounds = WriteBounds { gone: None, quorum_lost: true, built: 0, ..rebuilt_in_place(1 + more_faults) };
+    begin(bounds, prologue::candidate_is_suspected)
+}
+
+/// The fence reaches a member before, during or after its rewind from a candidate that still runs.
+fn suspected_source(more_faults: u8) -> Start {
+    let bounds = WriteBounds { gone: None, undoes_rewinds: true, ..two_of_three(2 + more_faults) };
+    begin(bounds, prologue::source_is_suspected)
 }
 
 /// Four replicas, one of them a learner, with leases.
@@ -400,15 +463,17 @@ pub fn checks(
     let mut checks = Vec::new();
     for (name, bounds, prologue) in of_writes(size).into_iter().filter(|(name, ..)| wanted(name)) {
         let bound = describe_bounds(&bounds);
-        let properties = invariants::properties(bounds.leases).iter().map(|p| p.name).collect();
+        let goals = goals_of(name);
         let heal_one_in = match name {
             LAST_COPY => HEAL_LAST_COPY_ONE_IN,
             // This model has too few states for a sample.
             DIVERGENT_VOTER => 1,
-            _ if bounds.gone.is_some() => HEAL_WITHOUT_NODE_ONE_IN,
+            _ if bounds.gone.is_some() || !goals.is_empty() => HEAL_WITHOUT_NODE_ONE_IN,
             _ => HEAL_ONE_IN,
         };
-        let model = WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, decisions::DAEMON) };
+        let model =
+            WritesModel { heal_one_in, prologue, goals, ..WritesModel::new(bounds, decisions::DAEMON) };
+        let properties = stateright::Model::properties(&model).iter().map(|property| property.name).collect();
         let healed = model.healed.clone();
         let outcome = run(model, limits);
         let healed = healed.load(Ordering::Relaxed);
@@ -508,6 +573,12 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
             let bounds = WriteBounds { gone: None, built: 0, kinds: suspect.kinds, ..rebuilt_in_place(1) };
             begun(begin(bounds, prologue::member_is_set_aside), 0)
         }
+        "never undo a rewind" => begun(begin(lost_source(0), prologue::rewind_loses_its_source), 1),
+        "never reinstate a member" => begun(reinstated_member(0), 1),
+        "reinstate before the undo" => begun(begin(lost_source(0), prologue::rewind_loses_its_source), 0),
+        "reinstate without a fence" => begun(suspected_source(0), 0),
+        "never give up a rewind" => begun(begin(failing_rewind(0), prologue::candidate_loses_its_voter), 1),
+        "drop a member after a failed rewind" => begun(reinstated_after_failure(0), HEAL_WITHOUT_NODE_ONE_IN),
         "leave the primary out without a cover" => (WriteBounds { stalls: true, ..quiet() }, Vec::new(), 0),
         "restart a primary behind its open gate" => {
             (WriteBounds { kinds: [ModelFault::Crash].into(), ..suspect }, Vec::new(), 0)

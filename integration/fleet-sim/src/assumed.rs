@@ -10,8 +10,13 @@ pub const LEASE: Duration = Duration::from_millis(354);
 pub const COMMIT: Duration = Duration::from_micros(2_400);
 /// Measured.
 pub const FENCE: Duration = Duration::from_micros(3_400);
-/// Measured. A node promotes one replica at a time.
+/// Measured.
 pub const PROMOTE: Duration = Duration::from_micros(26_500);
+/// Measured by `make bench-tenants`: the time from the lease's end until the last lost primary commits, times the cores,
+/// for each primary. The new primary's node is charged all of it.
+pub const FAILOVER_CPU: Duration = Duration::from_millis(213);
+/// How many processors each node has.
+pub const PROCESSORS: usize = 8;
 /// Measured, with the attaching of the standbys.
 pub const BARRIER: Duration = Duration::from_millis(20);
 /// Measured.

@@ -17,7 +17,8 @@ pub struct ModelledMachine {
     pub replicas: BTreeMap<ReplicaId, ReplicaReport>,
     /// Reports that wait for a push.
     pub news: Vec<ReplicaReport>,
-    promoting_until: Duration,
+    /// Until when each processor is busy with failovers.
+    busy_until: [Duration; assumed::PROCESSORS],
 }
 
 /// A replica that works as its record says.
@@ -49,8 +50,10 @@ impl ModelledMachine {
             OrderAction::Fence => now + assumed::FENCE,
             OrderAction::Open => now + assumed::OPEN,
             OrderAction::Promote { .. } => {
-                self.promoting_until = self.promoting_until.max(now) + assumed::PROMOTE;
-                self.promoting_until
+                self.busy_until.sort();
+                let begins = self.busy_until[0].max(now);
+                self.busy_until[0] = begins + assumed::FAILOVER_CPU;
+                begins + assumed::PROMOTE
             }
             _ => now + assumed::BARRIER,
         }

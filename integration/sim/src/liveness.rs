@@ -107,5 +107,6 @@ fn is_covered_without(world: &SimWorld, record: &Database, faulty: NodeId) -> bo
         replica.node != faulty && !record.is_barred(**id) && world.disks.is_intact(replica.node, **id)
     });
     let others: BTreeSet<ReplicaId> = others.map(|(id, _)| *id).collect();
-    record.is_covered_by(&others)
+    // A lone primary has acknowledged nothing, so even the empty set covers it. Yet it holds the only data.
+    record.is_covered_by(&others) && !record.members().is_disjoint(&others)
 }

@@ -207,9 +207,8 @@ fn kind_of(fault: PartialFault) -> Option<ChaosKind> {
         LargePackets | LargePacketsIn | LargePacketsOut | NoInboundTcp | NoOutboundTcp | NoTcp | NoUdp
         | ForgottenConnections | CutPair | FlappingLink | SlowLink => Some(ChaosKind::PartialLink),
         HungDisk | SlowDisk | FullDisk => Some(ChaosKind::PartialDisk),
-        PostmasterSigterm | PostmasterStopped | ReplicationStopped | SharedMemoryDeleted => {
-            Some(ChaosKind::PartialPostgres)
-        }
+        PostmasterSigterm | PostmasterStopped | ReplicationStopped | SharedMemoryDeleted
+        | UnreadableCatalog => Some(ChaosKind::PartialPostgres),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::RECOVERY_LIMIT;
 use crate::admin::DatabaseView;
 use crate::nemesis::FaultMissed;
-use crate::{Cluster, DEMO_DATABASE, copies, nemesis, process, wait};
+use crate::{Cluster, DEMO_DATABASE, copies, nemesis, wait};
 use anyhow::Context;
 use std::time::Duration;
 
@@ -29,12 +29,7 @@ pub async fn rolling_restart(cluster: &mut Cluster, first: usize) -> anyhow::Res
 /// Kills every process. Unlike in a real power cut, writes that were not flushed survive.
 pub async fn power_cut(cluster: &mut Cluster, first: usize, hold: Duration) -> anyhow::Result<String> {
     let nodes = names(cluster, first);
-    // No daemon may react to the end of another.
-    process::stop(&cluster.nodes().iter().filter_map(|n| process::OsProcess::of(n.pid)).collect::<Vec<_>>())?;
-    let mut killed = 0;
-    for node in &nodes {
-        killed += nemesis::kill_node(cluster, node)?.victims.len();
-    }
+    let killed = nemesis::kill_nodes(cluster, &nodes)?;
     tokio::time::sleep(hold).await;
     for node in &nodes {
         cluster.launch_node(node)?;

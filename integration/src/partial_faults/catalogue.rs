@@ -49,6 +49,8 @@ pub enum PartialFault {
     ReplicationStopped,
     /// PostgreSQL's files in /dev/shm are deleted
     SharedMemoryDeleted,
+    /// A catalog file of the tenant's database is unreadable
+    UnreadableCatalog,
 }
 
 impl PartialFault {
@@ -73,6 +75,6 @@ impl PartialFault {
     /// Whether open sessions go on committing while new ones cannot begin.
     pub fn stops_only_logins(self) -> bool {
         use PartialFault::*;
-        matches!(self, PostmasterSigterm | PostmasterStopped | SharedMemoryDeleted)
+        matches!(self, PostmasterSigterm | PostmasterStopped | SharedMemoryDeleted | UnreadableCatalog)
     }
 }

@@ -3,7 +3,7 @@
 use super::catalogue::PartialFault;
 use super::disk::{self, FrozenDisk};
 use super::network::{self, BandwidthLimit, FirewallRules};
-use super::postgres;
+use super::postgres::{self, UnreadableFiles};
 use crate::disks::DiskFiller;
 use crate::namespaces::MachineNetwork;
 use crate::process::{self, OsProcess};
@@ -40,6 +40,7 @@ enum Effect<'a> {
     /// The number is the former count of slow flushes.
     Flushes(&'a SlowFlushes, u64),
     Stopped(Vec<OsProcess>),
+    Unreadable(UnreadableFiles),
     Irreversible(usize, &'static str),
 }
 
@@ -63,6 +64,7 @@ impl<'a> ActivePartialFault<'a> {
             Effect::Full(_) => (1, "disk filled"),
             Effect::Flushes(flushes, before) => (flushes.count()? - before, "flushes delayed"),
             Effect::Stopped(processes) => (processes.len() as u64, "processes stopped"),
+            Effect::Unreadable(files) => (files.count(), "files made unreadable"),
             Effect::Irreversible(count, unit) => (*count as u64, *unit),
         })
     }
@@ -78,6 +80,7 @@ impl<'a> ActivePartialFault<'a> {
             Effect::Flushes(flushes, _) => flushes.set(Duration::ZERO)?,
             // The daemon may have killed them meanwhile.
             Effect::Stopped(processes) => process::resume(&process::living(&processes))?,
+            Effect::Unreadable(files) => files.restore()?,
             Effect::Irreversible(..) => {}
         }
         Ok(format!("{count} {unit}"))
@@ -129,6 +132,7 @@ async fn inject<'a>(fault: PartialFault, site: &FaultSite<'a>) -> anyhow::Result
         PostmasterSigterm => Ok(Effect::Irreversible(postgres::shut_down(machine).await?, "shutdowns begun")),
         PostmasterStopped => stop(postgres::postmasters(machine)?),
         ReplicationStopped => stop(postgres::titled(machine, &["walsender", "walreceiver"])?),
+        UnreadableCatalog => UnreadableFiles::of_catalogs(machine).map(Effect::Unreadable),
         SharedMemoryDeleted => {
             Ok(Effect::Irreversible(postgres::delete_shared_memory(machine)?, "files deleted"))
         }

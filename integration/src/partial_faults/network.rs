@@ -9,7 +9,7 @@ use std::time::SystemTime;
 const TABLE: &str = "inet partial";
 /// A flapping link is down for this many seconds, and then up for as many.
 const FLAP_S: u64 = 3;
-/// They last for ten minutes.
+/// This many flaps take ten minutes.
 const FLAPS: u64 = 100;
 
 /// The namespaces that drop packets. Only receivers do, because a sender's kernel would report the loss.

@@ -5,9 +5,15 @@ use crate::process::{self, OsProcess};
 use crate::wait;
 use anyhow::ensure;
 use rustix::process::Signal;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(30);
+/// The templates and the maintenance database have lower oids.
+const FIRST_USER_OID: u32 = 16_384;
+/// Every new backend opens this file of `pg_am`, and nothing writes to it.
+const CATALOG_FILE: &str = "2601";
 
 /// Returns the processes whose title has one of these words.
 pub fn titled(machine: &NetworkNamespace, words: &[&str]) -> anyhow::Result<Vec<OsProcess>> {
@@ -56,4 +62,37 @@ pub fn delete_shared_memory(machine: &NetworkNamespace) -> anyhow::Result<usize>
     }
     ensure!(deleted > 0, "the machine's instances have no file in /dev/shm");
     Ok(deleted)
+}
+
+/// The files stay open, so that the undo works after a rebuild has deleted them, and leaves their successors alone.
+pub struct UnreadableFiles(Vec<(File, Permissions)>);
+
+impl UnreadableFiles {
+    /// Takes all permissions from one catalog file of each tenant's database on this machine.
+    pub fn of_catalogs(machine: &NetworkNamespace) -> anyhow::Result<UnreadableFiles> {
+        let mut files = Vec::new();
+        for OsProcess { pid, .. } in postmasters(machine)? {
+            for entry in std::fs::read_dir(format!("/proc/{pid}/cwd/base"))? {
+                let entry = entry?;
+                if entry.file_name().to_string_lossy().parse::<u32>().is_ok_and(|oid| oid >= FIRST_USER_OID) {
+                    let file = File::open(entry.path().join(CATALOG_FILE))?;
+                    let permissions = file.metadata()?.permissions();
+                    files.push((file, permissions));
+                }
+            }
+        }
+        ensure!(!files.is_empty(), "the machine has no tenant's database");
+        for (file, _) in &files {
+            file.set_permissions(Permissions::from_mode(0o000))?;
+        }
+        Ok(UnreadableFiles(files))
+    }
+
+    pub fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    pub fn restore(self) -> std::io::Result<()> {
+        self.0.into_iter().try_for_each(|(file, permissions)| file.set_permissions(permissions))
+    }
 }

@@ -3,6 +3,7 @@
 use super::catalogue::PartialFault;
 use super::clients::{MeteredNode, OutageMeter};
 use super::inject::FaultSite;
+use crate::admin::{AdminClient, AdminRow};
 use crate::cluster::HEAL_LIMIT;
 use crate::disks::LoopDisks;
 use crate::joined::{JoinedCluster, machine_of};
@@ -121,6 +122,14 @@ impl NamespaceCluster {
             disk: self.disks.as_ref().map(|_| self.nodes.node(victim).data_dir),
             flushes: self.flushes.get(usize::from(victim) - 1),
         }
+    }
+
+    /// Writes the notes and the cluster's events to `trial.log`.
+    pub async fn write_notes(&self, admin: &AdminClient, notes: &str) -> anyhow::Result<()> {
+        let rows = admin.rows("SHOW EVENTS").await.unwrap_or_default();
+        let line = |row: AdminRow| Vec::from_iter(row.0.into_values().flatten()).join(" | ");
+        let events = Vec::from_iter(rows.into_iter().map(line)).join("\n");
+        Ok(std::fs::write(self.directory.0.join("trial.log"), format!("{notes}\n{events}"))?)
     }
 
     pub fn copy_logs(&self, destination: &Path) -> anyhow::Result<()> {

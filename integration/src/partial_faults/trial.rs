@@ -5,7 +5,7 @@ use super::clients::{self, ClientOutage, WatchTimes};
 use super::inject::ActivePartialFault;
 use super::status::{StatusFindings, StatusWatcher};
 use super::testbed::{MACHINES, NamespaceCluster};
-use crate::admin::{AdminClient, AdminRow};
+use crate::admin::AdminRow;
 use crate::cluster::HEAL_LIMIT;
 use crate::{DEMO_DATABASE, scratch};
 use anyhow::{Context, ensure};
@@ -119,6 +119,8 @@ async fn measure(
 ) -> anyhow::Result<TrialResult> {
     let (leader, primary) = arrange(cluster, target).await?;
     let (ledger, meter) = cluster.begin_clients().await?;
+    // A node that is still held out would be a second fault.
+    cluster.nodes.admin(leader).await?.wait_verdicts_ok(HEAL_LIMIT).await?;
     ensure!(cluster.roles().await? == (leader, primary), "the leader or the primary moved before the fault");
     let follower = other_than(leader, primary)?;
     // A cut pair always includes the primary's node.
@@ -148,12 +150,11 @@ async fn measure(
     let status = watcher.end(&format!("m{victim}"), cut_peer.as_deref());
     let interruptions = admin.rows(&format!("SHOW INTERRUPTIONS DATABASE {DEMO_DATABASE}")).await;
     let notes = format!(
-        "The fault struck m{victim} at {}; m{leader} led, and m{primary} had the primary.\n{outage:.2?}\n{}{interruptions:?}\n{}",
+        "The fault struck m{victim} at {}; m{leader} led, and m{primary} had the primary.\n{outage:.2?}\n{}{interruptions:?}",
         humantime::format_rfc3339_millis(struck_at),
         status.transcript,
-        events(&admin).await,
     );
-    std::fs::write(cluster.nodes.directory().join("trial.log"), notes)?;
+    cluster.write_notes(&admin, &notes).await?;
     drop(meter);
 
     let evidence = injected.end()?;
@@ -161,12 +162,6 @@ async fn measure(
     let recorded = recorded_between(&interruptions?, struck_at, struck_at + outage.watched)?;
     let measured = if fault.stops_only_logins() { outage.without_logins } else { outage.without_commits };
     Ok(TrialResult { outage, status, measured, recorded, evidence, commits })
-}
-
-async fn events(admin: &AdminClient) -> String {
-    let rows = admin.rows("SHOW EVENTS").await.unwrap_or_default();
-    let line = |row: AdminRow| Vec::from_iter(row.0.into_values().flatten()).join(" | ");
-    Vec::from_iter(rows.into_iter().map(line)).join("\n")
 }
 
 /// Sums the interruptions that overlap the period. One that is dated too early counts in full.

@@ -131,7 +131,7 @@ impl Patroni {
         for i in 0..NODES {
             cluster.start_patroni(i)?;
         }
-        cluster.wait_healthy().await?;
+        cluster.wait_healthy().await.inspect_err(|_| cluster.show_logs())?;
         let session = cluster.as_superuser().await?;
         for sql in ["CREATE ROLE demo LOGIN PASSWORD 'demo'", "CREATE DATABASE app OWNER demo"] {
             session.run(sql).await?;

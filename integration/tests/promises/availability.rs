@@ -7,7 +7,7 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::gaps::{Acknowledged, Gap, Micros};
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, driver, nemesis, process, size, wait,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, driver, nemesis, size, wait,
     with_cluster,
 };
 use std::time::{Duration, SystemTime};
@@ -159,11 +159,7 @@ async fn inflict(cluster: &mut Cluster, fault: Fault) -> anyhow::Result<()> {
 }
 
 async fn kill_for_a_while(cluster: &mut Cluster, nodes: &[Node]) -> anyhow::Result<()> {
-    // No daemon may react to the end of another.
-    process::stop(&nodes.iter().filter_map(|node| process::OsProcess::of(node.pid)).collect::<Vec<_>>())?;
-    for node in nodes {
-        nemesis::kill_node(cluster, &node.name)?;
-    }
+    nemesis::kill_nodes(cluster, nodes.iter().map(|node| &node.name))?;
     tokio::time::sleep(OUTAGE).await;
     nodes.iter().try_for_each(|node| cluster.launch_node(&node.name))?;
     for node in nodes {

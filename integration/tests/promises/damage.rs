@@ -40,7 +40,16 @@ fn scrub_and_damage(busy: Duration) {
         let victim = view.secondaries().next().context("a secondary")?;
         table.damage(victim, FileDamage::Shorten)?;
         ensure!(damage::check(cluster).await? == [victim.replica.clone()], "the short file was not found");
-        table.until_repaired(cluster, victim).await?;
+        let view = table.until_repaired(cluster, victim).await?;
+
+        let primary = view.primary()?;
+        table.damage(primary, FileDamage::Delete)?;
+        // A backend that has the file open does not notice until a change of the table makes it open the file again.
+        let session = cluster.nodes()[0].app().session().await?;
+        let read = session.run(&format!("ALTER TABLE damaged ADD unused int; {}", damage::DIGEST)).await;
+        let error = read.err().context("the deleted file was read")?;
+        ensure!(error.to_string().contains("could not open file"), "{error}");
+        table.until_repaired(cluster, primary).await?;
         copies::close(cluster, ledger).await.map(drop)
     });
 }
@@ -170,11 +179,23 @@ async fn a_database_begins_with_two_replicas_while_a_node_is_down(
 #[ignore = "make test-all"]
 fn a_short_file_is_reported_and_a_nodes_own_files_heal() {
     with_cluster(three(), async |cluster| {
+        a_secondarys_unreadable_file_is_found_without_a_scrub(cluster).await.context("an unreadable file")?;
         a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten(cluster)
             .await
             .context("a short file")?;
         own_files::a_node_heals_its_own_files_and_has_no_twin(cluster).await.context("a node's own files")
     });
+}
+
+async fn a_secondarys_unreadable_file_is_found_without_a_scrub(cluster: &Cluster) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let table = VictimTable::create(cluster, &view).await?;
+    let mut secondaries = view.secondaries();
+    let (victim, other) = secondaries.next().zip(secondaries.next()).context("two secondaries")?;
+    table.damage(victim, FileDamage::Forbid)?;
+    // The files are listed every ten minutes, and whenever the followers change.
+    nemesis::kill_postmaster(other)?;
+    table.until_repaired(cluster, victim).await.map(drop)
 }
 
 async fn a_write_to_a_short_file_on_the_primary_is_told_until_its_table_is_rewritten(
@@ -213,7 +234,9 @@ fn a_lost_disk_is_rebuilt_beside_a_bad_page_on_the_primary() {
 #[test]
 #[ignore = "make test-all"]
 fn a_secondary_is_restarted_and_then_rebuilt_in_place() {
-    with_cluster(three(), async |cluster| {
+    // The demo's short timer could drop the replica during a restart, before any repair asks for that.
+    let settings = vec![("replace_after_s", "3600".to_owned())];
+    with_cluster(ClusterOptions { settings, ..three() }, async |cluster| {
         repairs::a_secondary_without_its_shared_memory_is_restarted(cluster)
             .await
             .context("shared memory")?;

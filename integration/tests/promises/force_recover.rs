@@ -36,9 +36,7 @@ fn only_an_operator_can_give_up_data() {
         let survivor = before.secondaries().next().context("a secondary")?.clone();
         let lost: Vec<String> =
             before.replicas.iter().filter(|r| r.node != survivor.node).map(|r| r.node.clone()).collect();
-        for node in &lost {
-            nemesis::kill_node(cluster, node)?;
-        }
+        nemesis::kill_nodes(cluster, &lost)?;
         let alive: Vec<Node> = cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect();
         check_cancellation(&alive, &force).await?;
         let lost_phase = wait::until("quorum lost", LOST_LIMIT, async || {

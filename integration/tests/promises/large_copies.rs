@@ -26,7 +26,7 @@ async fn write_and_checkpoint(primary: &ReplicaRow, times: u32) -> anyhow::Resul
 
 #[test]
 fn a_slow_copy_survives_a_false_alarm_and_checkpoints() {
-    with_cluster(ClusterOptions::default(), async |cluster| {
+    with_cluster(ClusterOptions::default().patient(), async |cluster| {
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let (primary, admin) = (before.primary()?, cluster.admin().await?);
         scale_down(cluster).await?;
@@ -66,7 +66,8 @@ fn a_former_primary_is_rewound_after_many_checkpoints() {
             nodes: 3,
             settings: vec![("replace_after_s", "300".into())],
             ..ClusterOptions::default()
-        },
+        }
+        .patient(),
         async |cluster| {
             let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let former = before.primary()?;
@@ -78,6 +79,7 @@ fn a_former_primary_is_rewound_after_many_checkpoints() {
             for sql in [&tail, "CHECKPOINT", &tail, "CHECKPOINT"] {
                 copies::execute(former, "app", sql).await?;
             }
+            ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
             nemesis::kill_node(cluster, &former.node)?;
             stopped.undo()?;
             let after = cluster.wait_failover(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;

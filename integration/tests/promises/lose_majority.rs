@@ -36,9 +36,7 @@ fn one_survivor_recovers_the_cluster_and_shuts_the_others_out() {
         let refusal = type_command(&survivor, "recover-cluster --yes", 1).await?.err;
         ensure!(refusal.contains("needs no recovery"), "{refusal}");
 
-        for node in [&emptied, &away] {
-            nemesis::kill_node(cluster, &node.name)?;
-        }
+        nemesis::kill_nodes(cluster, [&emptied.name, &away.name])?;
         nemesis::empty(&emptied.data_dir)?;
         cluster.launch_node(&emptied.name)?;
         wait::until("the emptied node answers", HEAL_LIMIT, async || {

@@ -18,6 +18,7 @@ mod containers;
 mod coordinator_loss;
 mod cut_node;
 mod damage;
+mod density;
 mod drivers;
 mod false_alarm;
 mod faults;

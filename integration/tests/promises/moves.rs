@@ -45,12 +45,19 @@ fn moving_and_cancelling_survive_their_executor() {
             leftovers::wait_clean(cluster).await.context(point)?;
             passed.collect(cluster.nodes()).await?;
         }
+        // The copy must not end before the cancellation arrives.
+        cluster
+            .admin()
+            .await?
+            .rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET copy_rate = '1MB/s'"))
+            .await?;
         for point in size::select(&[None, Some(BACK[0])], &[None]) {
             cluster.admin().await?.wait_verdicts_ok(HEAL_LIMIT).await?;
             separate_primary_and_leader(cluster).await?;
             let (from, to) = a_move(cluster).await?;
             cancelled(cluster, &format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), point).await?;
         }
+        cluster.admin().await?.rows(&format!("ALTER DATABASE {DEMO_DATABASE} RESET copy_rate")).await?;
         for point in size::select(&[None, Some(BACK[1])], &[]) {
             cancelled(cluster, "CREATE DATABASE demo.never", point).await?;
         }

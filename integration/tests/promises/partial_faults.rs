@@ -24,6 +24,7 @@ fn commits_resume_during_faults_of_links_disks_and_processes() {
         (PartialFault::CutPair, TrialTarget::Secondary),
         (PartialFault::HungDisk, TrialTarget::Primary),
         (PartialFault::PostmasterSigterm, TrialTarget::Primary),
+        (PartialFault::UnreadableCatalog, TrialTarget::Primary),
     ]);
 }
 

@@ -36,9 +36,7 @@ fn a_forced_recovery_survives_its_executor() {
         for (name, _) in recoveries {
             put_on(&admin, name, &lost).await?;
         }
-        for node in &lost {
-            nemesis::kill_node(cluster, node)?;
-        }
+        nemesis::kill_nodes(cluster, &lost)?;
         let alive = |cluster: &Cluster| -> Vec<Node> {
             cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect()
         };

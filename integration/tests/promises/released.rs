@@ -27,8 +27,9 @@ async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
         let mut command = Command::new(binaries::python()?);
         command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?).arg(archive);
         let output = driver::run(command, "", LIMIT).await?;
-        eprint!("{}{}", output.out, output.err);
-        ensure!(output.success, "stored data does not open as it was");
+        eprint!("{}", output.err);
+        ensure!(output.success, "stored data does not open as it was: {}", output.out);
+        eprint!("{}", output.out);
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ async fn begin_ledger(cluster: &Cluster, without: &str) -> anyhow::Result<Ledger
 
 #[test]
 fn commits_do_not_wait_for_replay() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }.patient(), async |cluster| {
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let (primary, secondaries) = (before.primary()?, Vec::from_iter(before.secondaries()));
         let (ledger, admin) = (begin_ledger(cluster, &primary.node).await?, cluster.admin().await?);

@@ -15,7 +15,10 @@ fn a_restored_replica_covers_no_election_until_it_has_caught_up() {
         let (data, snapshot) =
             (cluster.node(&restored.node)?.data_dir.clone(), cluster.directory().join("snapshot"));
         let paused = nemesis::stop_instances([restored])?;
-        let copied = Command::new("cp").arg("-a").args([&data.join("replicas"), &snapshot]).status()?;
+        // The daemon may be writing the images beside these.
+        let parts = ["cluster", &restored.replica].map(|name| data.join("replicas").join(name));
+        std::fs::create_dir(&snapshot)?;
+        let copied = Command::new("cp").arg("-a").args(parts).arg(&snapshot).status()?;
         paused.undo()?;
         ensure!(copied.success(), "the snapshot failed");
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;

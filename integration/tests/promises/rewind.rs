@@ -2,7 +2,7 @@
 //! unacknowledged writes. If the rewind is interrupted, the replica is dropped and rebuilt. Two of three nodes
 //! open their database in this way without the third.
 
-use crate::coordinator_loss::{ALLOCATION, REPAIR, arrange};
+use crate::coordinator_loss::{ALLOCATION, REPAIR, arrange, begin};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -107,7 +107,10 @@ async fn create_tables(cluster: &Cluster) -> anyhow::Result<()> {
 /// Leaves only a promoted candidate running. Returns the divergent former primary, and the voter's node.
 async fn lose_the_voter_of_a_failover(cluster: &mut Cluster) -> anyhow::Result<(ReplicaRow, String)> {
     const POINT: &str = "promoting::after_promote";
+    // Only writes show that the replicas have caught up.
+    let ledger = begin(cluster).await?;
     let (leader, before) = arrange(cluster, false).await?;
+    ledger.end(&leader.app()).await?.verify()?;
     failpoints::arm(&leader, POINT).await?;
     let former = kill_node_with_a_tail(cluster).await?;
     failpoints::wait_dead(cluster, &leader, POINT).await?;

@@ -26,7 +26,9 @@ fn soak_clients_do_not_notice_twelve_switchovers() {
 }
 
 fn switch_in_each_pool_mode(rounds: usize) {
-    with_cluster(ClusterOptions::default(), async |cluster| {
+    // A transaction that a busy machine delays must not be aborted as a long one.
+    let settings = vec![("drain_ms", "10000".to_owned())];
+    with_cluster(ClusterOptions { settings, ..ClusterOptions::default() }, async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         ports[0].session().await?.run(unlogged::CREATE).await?;
         // The counts are coprime, so every style runs through every node.

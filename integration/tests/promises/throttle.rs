@@ -200,10 +200,8 @@ fn neither_parallel_workers_nor_new_replicas_escape_the_shares() {
 }
 
 #[test]
-fn a_slow_disk_stops_the_writer() {
-    with_cluster(three_patient_nodes(&[("flush_soft_ms", "0")]), async |cluster| {
-        machine::slow_disk(&Tenant::of(cluster).await?, 4097).await
-    });
+fn a_slow_disk_slows_the_heavy_writer() {
+    with_cluster(three_patient_nodes(&[]), machine::shared_slow_disk);
 }
 
 #[test]
@@ -216,13 +214,7 @@ fn a_machine_in_danger_stops_only_who_endangers_it() {
         } else {
             eprintln!("filling disks is left out: nothing can be mounted here");
         }
-        cluster.configure(&[("flush_soft_ms", "0")]).await?;
-        machine::slow_disk(&Tenant::of(cluster).await?, 4097).await.context("a slow disk")?;
-        // A secondary's node throttles only softly, and could stop the writer before the primary's node does.
-        cluster.set_for_node("n1", &[("flush_hard_ms", "0")])?;
-        for secondary in ["n2", "n3"] {
-            cluster.set_for_node(secondary, &PATIENT)?;
-        }
+        cluster.set_for_node("n1", &[("flush_soft_ms", "0"), ("flush_hard_ms", "0")])?;
         cluster.configure(&[]).await?;
         machine::busy(&Tenant::of(cluster).await?).await.context("a busy node")
     });

@@ -54,7 +54,7 @@ impl TextFlags {
     const PREPARE: TextFlags = TextFlags(1 << 4);
     const END: TextFlags = TextFlags(1 << 5);
     pub const SET_CONFIG: TextFlags = TextFlags(1 << 6);
-    /// Any of the patterns for which a text may be [rewritten](crate::server::rewrite), however it begins.
+    /// Any of the patterns for which a text may be [rewritten](crate::server::rewrite()), however it begins.
     pub const CONCERNS_SERVER: TextFlags = TextFlags(1 | 0b1111 << 7);
     /// Derived: the text may commit a transaction.
     pub const MAY_COMMIT: TextFlags = TextFlags(1 << 16);

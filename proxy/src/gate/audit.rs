@@ -73,6 +73,7 @@ struct SettingsAuditor {
 
 struct LastAudit {
     generation: u64,
+    began: Instant,
     next_due: Instant,
     error: Option<String>,
 }
@@ -82,10 +83,14 @@ impl SettingsAuditor {
     async fn run(&mut self) -> TaskResult {
         let mut earlier = std::mem::take(&mut self.audits);
         for (gate, passing, name) in self.source.open() {
-            let audit = match earlier.remove(&gate.database()) {
-                Some(last) if last.generation == passing.generation && Instant::now() < last.next_due => last,
-                _ => audit_and_prepare(&gate, passing.generation, &name).await,
-            };
+            let audit =
+                match earlier.remove(&gate.database()).filter(|last| last.generation == passing.generation) {
+                    Some(last) if Instant::now() < last.next_due => last,
+                    Some(last) if last.error.is_none() && gate.is_idle_since(last.began) => {
+                        LastAudit { next_due: Instant::now() + AUDIT_EVERY, ..last }
+                    }
+                    _ => audit_and_prepare(&gate, passing.generation, &name).await,
+                };
             self.audits.insert(gate.database(), audit);
         }
         if let Some(error) = self.audits.values().find_map(|audit| audit.error.as_ref()) {
@@ -98,6 +103,7 @@ impl SettingsAuditor {
 }
 
 async fn audit_and_prepare(gate: &Gate, generation: u64, name: &str) -> LastAudit {
+    let began = Instant::now();
     let audited = gate.try_audit(name).await;
     // Autovacuum runs a tenant's code without any session.
     let prepared = gate.prepare(generation).await.map_err(|error| {
@@ -107,7 +113,7 @@ async fn audit_and_prepare(gate: &Gate, generation: u64, name: &str) -> LastAudi
     progress();
     let error = audited.and(prepared).err();
     let pause = if error.is_some() { AFTER_FAILURE } else { AUDIT_EVERY };
-    LastAudit { generation, next_due: Instant::now() + pause, error }
+    LastAudit { generation, began, next_due: Instant::now() + pause, error }
 }
 
 impl Gate {

@@ -76,6 +76,7 @@ impl Gate {
                 gate_changes: None,
                 server_changes: None,
                 rest: None,
+                read_at: tokio::time::Instant::now(),
             };
             Task::new("proxy.read_catalog")
                 .subject(self.database())
@@ -111,6 +112,8 @@ struct CatalogReader {
     server_changes: Option<i64>,
     /// The pause that the last read asks for.
     rest: Option<Duration>,
+    /// When the last read began.
+    read_at: tokio::time::Instant,
 }
 
 impl CatalogReader {
@@ -119,6 +122,7 @@ impl CatalogReader {
         let since = waiting("DDL", self.until_due()).await;
         let Some(since) = since else { return Ok(NextRun::Never) };
         let begun = Instant::now();
+        self.read_at = tokio::time::Instant::now();
         let (server_changes, definitions) = match self.read(since).await {
             Ok(read) => read,
             Err(error) => {
@@ -153,7 +157,9 @@ impl CatalogReader {
         if let Some(rest) = self.rest.take() {
             tokio::time::sleep(rest).await;
             if catalog.begin_reading() == self.gate_changes {
-                let _ = tokio::time::timeout(POLL_INTERVAL, self.wake.changed()).await;
+                while tokio::time::timeout(POLL_INTERVAL, self.wake.changed()).await.is_err()
+                    && self.gate.is_idle_since(self.read_at)
+                {}
             }
         }
         loop {

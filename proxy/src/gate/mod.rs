@@ -15,6 +15,7 @@ mod catalog;
 mod census;
 mod definitions;
 mod detached;
+mod last_use;
 mod listeners;
 mod moved_pids;
 mod own_sessions;
@@ -165,6 +166,7 @@ pub struct Gate {
     backend_starts: quorate_throttle::RateBudget,
     /// When the first login began after which no backend has started.
     login_since: Mutex<Option<Instant>>,
+    last_use: Mutex<last_use::LastUse>,
     census: tokio::sync::Mutex<census::Census>,
     /// Of all its server's databases, if this gate counts for the server.
     server_census: tokio::sync::Mutex<census::Census>,
@@ -227,6 +229,7 @@ impl Gate {
             moved_pids: Mutex::default(),
             backend_starts: quorate_throttle::RateBudget::new(1_000),
             login_since: Mutex::default(),
+            last_use: Mutex::default(),
             census: tokio::sync::Mutex::default(),
             server_census: tokio::sync::Mutex::default(),
             opened,

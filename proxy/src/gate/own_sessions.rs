@@ -13,6 +13,9 @@ impl Gate {
         user: Option<&str>,
     ) -> Result<GateConnection, GateQueryError> {
         let open = self.passing().map_err(|why| GateQueryError::new(why.0))?;
+        if user.is_some() {
+            self.note_use();
+        }
         let database = database.unwrap_or(maintenance_database(&open.socket));
         connect_as(user.unwrap_or("quorate"), open.generation, &open.socket, database).await
     }

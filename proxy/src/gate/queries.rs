@@ -63,6 +63,10 @@ impl GateQueryError {
     pub(super) fn late() -> GateQueryError {
         GateQueryError("no answer in time".to_owned())
     }
+
+    pub(crate) fn is_lock_table_full(&self) -> bool {
+        self.0 == quorate_model::SqlError::LOCK_TABLE_FULL_MESSAGE
+    }
 }
 
 impl From<tokio_postgres::Error> for GateQueryError {

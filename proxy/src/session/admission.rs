@@ -7,7 +7,8 @@ use crate::gate::Gate;
 use crate::gate::queries::RoleRecord;
 use crate::gate_answers::{answer, read_role};
 use crate::rpc::{
-    AdmitToServer, CountSessions, CountSessionsOfAll, GateNotOpen, IncomingProxy, ProxyRequest, RoleLookup,
+    AdmitToServer, CountSessions, CountSessionsOfAll, GateNotOpen, IncomingProxy, LockTableFull,
+    ProxyRequest, RoleLookup,
 };
 use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
 use futures::StreamExt;
@@ -35,11 +36,11 @@ impl ProxyContext {
     ) -> Result<Replied<ProxyRequest>, String> {
         Ok(match request {
             IncomingProxy::Role { database, role, name, reply } => {
-                reply.with(RoleLookup::Found(self.checked_role(database, &role, &name).await?))
+                reply.with(self.checked_role(database, &role, &name).await?.map(RoleLookup::Found))
             }
             IncomingProxy::Login { database, role, name, session, reply } => {
                 match self.admit_login(database, (from, session)).await? {
-                    Ok(()) => reply.with(Ok(self.checked_role(database, &role, &name).await?)),
+                    Ok(()) => reply.with(Ok(self.checked_role(database, &role, &name).await??)),
                     Err(verdict) => reply.with(Err(verdict)),
                 }
             }
@@ -119,9 +120,9 @@ impl ProxyContext {
         database: DatabaseId,
         role: &str,
         name: &str,
-    ) -> Result<Option<RoleRecord>, String> {
+    ) -> Result<Result<Option<RoleRecord>, LockTableFull>, String> {
         match (read_role(&self.gates, database, role, name).await?, self.server_agent.get()) {
-            (Some(record), Some(agent)) => agent.check_login(database, role, record).await,
+            (Ok(Some(record)), Some(agent)) => agent.check_login(database, role, record).await.map(Ok),
             (record, _) => Ok(record),
         }
     }

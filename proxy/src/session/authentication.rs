@@ -12,7 +12,7 @@ use crate::gate::queries::RoleRecord;
 use crate::protocol::replication_command::physical_refusal;
 use crate::relay::Relay;
 use crate::route::{RouteError, TEMPLATE_DATABASE, Target, route, server_of_host};
-use crate::rpc::{GetRole, RoleLookup, WakeForLogin};
+use crate::rpc::{GetRole, LockTableFull, RoleLookup, WakeForLogin};
 use crate::scram::ScramVerifier;
 use crate::session_facts::SessionGrant;
 use quorate_model::roles::PASSWORD;
@@ -468,10 +468,14 @@ async fn role_at_primary(
     let question =
         GetRole { database: target.database, role: target.user.clone(), name: target.name.clone() };
     let read = |found| match found {
-        RoleLookup::Asleep if may_wake => None,
+        Ok(RoleLookup::Asleep) if may_wake => None,
         found => Some(found),
     };
-    follow.ask(|_| question.clone(), read).await
+    follow.ask(|_| question.clone(), read).await?.map_err(|LockTableFull {}| {
+        SqlError::out_of_memory("the database's lock table is full").fatal().hint(
+            "Release locks in a session that is open, or ask an operator to end it or raise max_locks_per_transaction.",
+        )
+    })
 }
 
 impl ProxyContext {

@@ -176,12 +176,17 @@ impl<'a> PrimaryWatcher<'a> {
     pub async fn moved(&self, from: Primary) {
         let mut map = self.map.clone();
         loop {
-            let same = match locate_primary(&map.borrow_and_update(), self.database) {
+            let now = map.borrow_and_update().clone();
+            let same = match locate_primary(&now, self.database) {
                 PrimaryLocation::At { node, replica, epoch } => {
                     node == from.node && replica == from.replica && epoch.same_term(from.epoch)
                 }
-                _ => false,
+                _ => now
+                    .databases
+                    .get(&self.database)
+                    .is_some_and(|record| now.is_switching_harmlessly(record)),
             };
+            drop(now);
             if !same || map.changed().await.is_err() {
                 return;
             }
@@ -202,6 +207,9 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     fn begin_hold(&mut self) -> Result<(), SqlError> {
+        if let Some(gate) = self.shared.gates.find(self.database) {
+            gate.note_use();
+        }
         if self.held.is_none() && !self.is_stranger {
             let held = self.shared.hold(self.server).map_err(|crowded| {
                 let whose = match crowded {

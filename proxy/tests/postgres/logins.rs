@@ -53,3 +53,23 @@ async fn an_rsa_pss_certificate_has_a_channel_binding() {
         run(Command::new(bin("psql")).args(["-Xc", "select 1", &url]));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_lock_table_refuses_logins_at_once() {
+    let postgres = Postgres::start().await;
+    let cluster = Cluster::start().await;
+    cluster.open(1, &postgres);
+    let holder = postgres.admin().await;
+    // The second statement takes the few locks that the first one's failure gave back.
+    for keys in ["1, 10000000", "-1000, -1"] {
+        let lock = format!("select pg_advisory_lock(g) from generate_series({keys}) g");
+        assert_eq!(code(&holder.batch_execute(&lock).await.unwrap_err()), "53200");
+    }
+    for entry in [1, 2] {
+        let refusal = soon(connect(&cluster.config(entry))).await.unwrap_err();
+        assert_eq!(code(&refusal), "53200");
+        assert!(refusal.as_db_error().unwrap().hint().unwrap().contains("max_locks_per_transaction"));
+    }
+    holder.batch_execute("select pg_advisory_unlock_all()").await.unwrap();
+    assert_eq!(text(&cluster.connect(2).await, "select 'open'").await, "open");
+}

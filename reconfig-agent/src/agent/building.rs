@@ -10,17 +10,23 @@ use super::source_failures::{CopySourceError, SourceFailures};
 use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
+use crate::protocol::GetImageOrigin;
+use crate::tunnel::Route;
 use quorate_model::backups::RestoreSpec;
 use quorate_model::damage::Damage;
 use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
 use quorate_model::{Database, DatabaseId, Feature, PartitionMap, ReplicaId, RunState, SettingOwner};
+use quorate_tasks::WorkKind;
+use quorate_transport::TypedCalls;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// A learner is rebuilt after this many consecutive failed base backups or starts.
 const MAX_FAILED_STARTS: u32 = 5;
+const ORIGIN_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Finds the data for the first primary of a restored database.
 pub trait Restorer: Send + Sync + 'static {
@@ -36,7 +42,7 @@ impl Agent {
         replica: &LocalReplica,
     ) -> Option<Result<(), InstanceError>> {
         let was_started = replica.state().was_started;
-        let _place =
+        let place =
             if was_started { None } else { Some(self.wait_for_place(replica, work_needs::to_start).await?) };
         replica.state().was_started = true;
         let mut map = self.0.watch.clone();
@@ -51,11 +57,14 @@ impl Agent {
                 Ok(_) = map.wait_for(|map| !map.databases.get(&replica.database).is_some_and(is_wanted)) => {}
             }
         };
-        tokio::select! {
+        let started = tokio::select! {
             biased;
-            started = listed_step("agent.start", replica, replica.instance.start()) => Some(started),
-            () = unwanted => None,
-        }
+            started = listed_step("agent.start", replica, replica.instance.start()) => started,
+            () = unwanted => return None,
+        };
+        let kept = place.filter(|(ticket, _)| started.is_ok() && ticket.kind() != WorkKind::Wake);
+        replica.state().start_place = kept.map(|(ticket, _)| (ticket, Instant::now()));
+        Some(started)
     }
 
     /// Decides whether to retry. A standby killed during a timeline switch may reject its own WAL for good
@@ -166,6 +175,9 @@ impl Agent {
             if database.is_following() {
                 return self.seed_from_region(replica).await;
             }
+            if is_empty && self.seed_from_image(replica, &route).await? {
+                return Ok(());
+            }
             tracing::info!(database = %database.id, replica = %replica.id, "taking a full copy of the primary");
             replica.instance.seed(rate).await
         };
@@ -194,6 +206,16 @@ impl Agent {
         drop(state);
         replica.wake.notify_one();
         Ok(ReconcileResult::Continue)
+    }
+
+    /// False if a base backup is needed.
+    async fn seed_from_image(&self, replica: &LocalReplica, route: &Route) -> Result<bool, InstanceError> {
+        let Some(instance) = replica.instance.real().filter(|_| self.map().supports(Feature::Density)) else {
+            return Ok(false);
+        };
+        let origin =
+            self.0.peers.ask(route.node, GetImageOrigin { primary: route.primary }, ORIGIN_DEADLINE).await;
+        instance.seed_from_image(origin.ok().flatten()).await
     }
 
     /// Runs `work`, and attaches the tunnel again whenever the primary of `source` is re-elected. `None`, with the tunnel

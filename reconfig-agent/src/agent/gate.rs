@@ -3,7 +3,7 @@
 use quorate_clock::BootTime;
 use quorate_model::{Commits, DatabaseId, Epoch, GateReport, Reads};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[async_trait::async_trait]
 pub trait GateControl: Send + Sync + 'static {
@@ -33,6 +33,12 @@ pub trait GateControl: Send + Sync + 'static {
     fn take_slow_login(&self, _database: DatabaseId) -> Option<Duration> {
         None
     }
+    /// Whether a client has used the database or waited for it at this node since the last call.
+    fn take_client_use(&self, _database: DatabaseId) -> bool {
+        true
+    }
+    /// See [`crate::instance::Instance::last_use`].
+    fn set_last_use(&self, _database: DatabaseId, _at: Instant) {}
     /// Asks the ring for lease grants now, because a gate has just opened.
     fn renew_leases(&self);
 }

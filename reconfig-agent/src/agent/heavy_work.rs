@@ -6,7 +6,7 @@ use super::work_needs::{NeedOf, WorkNeed};
 use futures::future::BoxFuture;
 use metrics::gauge;
 use quorate_model::settings::{MOVES_AT_ONCE, REBUILDS_PER_NODE};
-use quorate_model::{Database, PartitionMap, ReplicaId, ReplicaReport, RunState, SettingOwner};
+use quorate_model::{Database, PartitionMap, Phase, ReplicaId, ReplicaReport, RunState, SettingOwner};
 use quorate_tasks::{NextRun, Task, TaskFuture, WorkKind, WorkLimits, WorkQueue, WorkTicket, waiting};
 use std::convert::Infallible;
 use std::pin::pin;
@@ -30,6 +30,21 @@ const STEP_SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
 /// Work that has not advanced for this long is reported, although it goes on.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
+/// An election that takes longer waits for something other than a processor.
+const LONGEST_ELECTION: Duration = Duration::from_secs(20);
+
+/// Gives up the place of a replica's first start, unless the replica still waits for an election.
+///
+/// If starts gave up their places at once, they would outrun the elections after a power cut, and the waiting instances
+/// would overload the machine.
+pub(super) fn release_start_place(replica: &LocalReplica, record: Option<&Database>, is_streaming: bool) {
+    let can_elect = record
+        .is_some_and(|record| !record.is_following() && !matches!(record.phase, Phase::QuorumLost { .. }));
+    let mut state = replica.state();
+    let awaits_election =
+        can_elect && state.run == RunState::Running && state.leading.is_none() && !is_streaming;
+    state.start_place.take_if(|(_, started_at)| !awaits_election || started_at.elapsed() >= LONGEST_ELECTION);
+}
 
 pub(super) fn work_limits(map: &PartitionMap, processors: usize) -> WorkLimits {
     let rebuilds = map.integer_setting(SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
@@ -173,6 +188,10 @@ impl Agent {
             WorkNeed::Place(kind @ WorkKind::Creation) => {
                 let entered = shown_as_queued(replica, self.work_queue().try_enter(kind)).await;
                 entered.inspect_err(|full| replica.set_run(RunState::Failed(full.to_string()))).ok()
+            }
+            // After a power cut, a database opens only when several nodes have started it.
+            WorkNeed::Place(kind @ (WorkKind::QuorumStart | WorkKind::Start)) => {
+                Some(shown_as_queued(replica, self.work_queue().enter_ranked(kind, replica.database.0)).await)
             }
             WorkNeed::Place(kind) => Some(shown_as_queued(replica, self.work_queue().enter(kind)).await),
         }

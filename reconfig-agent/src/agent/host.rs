@@ -5,7 +5,8 @@
 
 use crate::decide::repair_order::ReplicaFault;
 use crate::instance::{
-    Bootstrap, Instance, InstanceError, InstanceProgress, InstanceWaits, PostmasterState, Promotion, StopMode,
+    Bootstrap, ImageStore, Instance, InstanceError, InstanceProgress, InstanceWaits, PostmasterState,
+    Promotion, StopMode,
 };
 use crate::tunnel::{DownstreamStatus, Route};
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, Lsn, Position, ReplicaId};
@@ -34,6 +35,9 @@ pub trait ReplicaHost: Send + Sync + 'static {
     }
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
+    fn images(&self) -> Option<Arc<ImageStore>> {
+        None
+    }
     /// Sizes the work queue. The default keeps a simulation independent of its machine.
     fn processors(&self) -> usize {
         2

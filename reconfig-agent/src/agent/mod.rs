@@ -15,6 +15,7 @@ pub mod fencing;
 mod gate;
 mod heavy_work;
 pub mod host;
+mod idleness;
 mod lease;
 mod orders;
 mod postgres_host;
@@ -33,11 +34,13 @@ mod replica_tasks;
 mod reports;
 mod restored;
 mod rewind;
+mod rewind_wait;
 mod scrub;
 mod sleep;
 mod slot_state;
 mod slots;
 mod source_failures;
+mod switchover_checks;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -94,6 +97,7 @@ struct Inner {
     coordinator: OnceLock<Coordinator>,
     restorer: OnceLock<Arc<dyn Restorer>>,
     seeder: OnceLock<Arc<dyn crate::instance::RegionSeeder>>,
+    pinned_session: OnceLock<switchover_checks::PinnedSessionCheck>,
     region_confirmed_until: std::sync::atomic::AtomicU64,
     leader: watch::Receiver<Leader>,
     work_queue: quorate_tasks::WorkQueue,
@@ -135,6 +139,7 @@ impl Agent {
             coordinator: OnceLock::new(),
             restorer: OnceLock::new(),
             seeder: OnceLock::new(),
+            pinned_session: OnceLock::new(),
             region_confirmed_until: Default::default(),
             leader,
             work_queue: quorate_tasks::WorkQueue::new(work_limits),
@@ -157,6 +162,9 @@ impl Agent {
         agent.wake_task().spawn();
         agent.sleeper_check_task().spawn();
         agent.scrub_supervisor().spawn();
+        if let Some(images) = agent.0.host.images() {
+            images.task(agent.work_queue().clone(), &agent.0.stop).spawn();
+        }
         agent
     }
 
@@ -261,6 +269,9 @@ impl RequestHandler for Agent {
             }
             IncomingAgent::CheckTunnel { standby, term, reply } => {
                 reply.with(self.answer_tunnel_check(from, standby, term))
+            }
+            IncomingAgent::Origin { primary, reply } => {
+                reply.with(self.instance(primary).and_then(|instance| instance.image_origin()))
             }
             IncomingAgent::Doubt { node, reply } => {
                 if let Some(coordinator) = self.0.coordinator.get() {

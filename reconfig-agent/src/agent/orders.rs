@@ -4,6 +4,7 @@
 use super::Agent;
 use super::fencing::FenceEffect;
 use super::replica::LocalReplica;
+use super::switchover_checks::check_transactions;
 use crate::decide::{Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderReply, PromoteReply};
 use crate::instance::{InstanceError, StopMode};
 use crate::tunnel::Route;
@@ -73,17 +74,14 @@ impl Agent {
             OrderAction::RetireIfDrained { drain_ms } => self.retire(&replica, epoch, drain_ms, false).await,
             OrderAction::Sleep => self.sleep(&replica, epoch).await,
             OrderAction::CheckTransactions { limit_ms } => {
-                let Some(instance) = replica.instance.real() else { return Ok(OrderReply::Done) };
-                return match instance
-                    .long_transaction(Duration::from_millis(limit_ms))
-                    .await
-                    .map_err(failed)?
-                {
-                    Some((role, seconds)) => Err(OrderError::Instance(format!(
-                        "a transaction of {role} has been open for {seconds} s"
-                    ))),
-                    None => Ok(OrderReply::Done),
-                };
+                return check_transactions(&replica, limit_ms).await.map(|()| OrderReply::Done);
+            }
+            OrderAction::CheckHarmless { limit_ms } => {
+                return self.check_harmless(&replica, limit_ms).await.map(|()| OrderReply::Done);
+            }
+            OrderAction::RetireIfHarmless { drain_ms } => {
+                self.wait_until_harmless(&replica, drain_ms).await?;
+                self.retire(&replica, epoch, drain_ms, false).await
             }
         };
         replica.wake.notify_one();

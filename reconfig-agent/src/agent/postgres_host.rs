@@ -6,7 +6,9 @@ use super::disk::DiskMonitor;
 use super::host::{HostError, PrimaryTunnels, PromiseStore, ReplicaHost, ReplicaParts};
 use super::promise::PromiseFile;
 use super::replica_dirs::{self, replica_of};
-use crate::instance::{Instance, InstanceLimits, OsUser, Paths, Postgres, TenantUsers, data_major};
+use crate::instance::{
+    ImageStore, Instance, InstanceLimits, OsUser, Paths, Postgres, TenantUsers, data_major,
+};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, PartitionMap, ReplicaId};
@@ -36,6 +38,7 @@ pub struct PostgresHost {
     peers: Arc<Peers>,
     upstreams: Arc<Upstreams>,
     processors: usize,
+    images: Arc<ImageStore>,
 }
 
 impl PostgresHost {
@@ -47,7 +50,9 @@ impl PostgresHost {
         });
         peers.register_stream(StreamKind::Tunnel, upstreams.clone());
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        Arc::new(PostgresHost { config, peers, upstreams, processors })
+        let images =
+            ImageStore::new(config.replicas_dir.clone(), config.postgres.clone(), config.users.clone());
+        Arc::new(PostgresHost { config, peers, upstreams, processors, images })
     }
 
     /// The data of a database that the map no longer has keeps its user.
@@ -100,6 +105,7 @@ impl ReplicaHost for PostgresHost {
             tracing::warn!(%database, replica = %id, "{warning}");
         }
         instance.set_tunnel(&downstream);
+        instance.set_images(self.images.clone());
         if let Some(record) = map.databases.get(&database) {
             instance.request_parameters(map.parameters(record));
         }
@@ -127,6 +133,10 @@ impl ReplicaHost for PostgresHost {
 
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels> {
         self.upstreams.clone()
+    }
+
+    fn images(&self) -> Option<Arc<ImageStore>> {
+        Some(self.images.clone())
     }
 
     fn processors(&self) -> usize {

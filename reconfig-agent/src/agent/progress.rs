@@ -1,7 +1,7 @@
 //! Feeds each primary's [`ProgressMeter`], and carries out its checks of tunnels at both ends.
 
 use super::Agent;
-use super::progress_meter::{DueCheck, ProgressMeter, ProgressSample, TunnelCheckOutcome};
+use super::progress_meter::{DueCheck, ProgressMeter, ProgressSample, TunnelCheckOutcome, is_standby_stuck};
 use super::replica::LocalReplica;
 use crate::instance::{Instance, PostmasterState};
 use crate::protocol::CheckStandbyTunnel;
@@ -10,6 +10,7 @@ use quorate_model::{
 };
 use quorate_tasks::spawn_once;
 use quorate_transport::TypedCalls;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,6 +29,17 @@ impl Agent {
     /// See [`crate::decide::Timers::patience`].
     pub fn patience(&self) -> Duration {
         self.0.host.patience()
+    }
+
+    /// The local standbys that have been sent WAL and flush none of it. This is only reported: repairs wait until a
+    /// standby is impaired.
+    pub fn stuck_standbys(&self) -> BTreeSet<ReplicaId> {
+        let is_overloaded = self.verdicts().is_overloaded;
+        let stuck = self.replicas().into_iter().filter(|replica| {
+            let is_excused = || is_overloaded || replica.instance.real().is_some_and(Instance::is_starved);
+            is_standby_stuck(replica.downstream.flush_wait(), self.patience(), is_excused)
+        });
+        stuck.map(|replica| replica.id).collect()
     }
 
     /// Runs no query: it reads what the probes and the tunnels know already.

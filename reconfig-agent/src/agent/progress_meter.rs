@@ -21,6 +21,8 @@ const HEALTHY_RATE: u128 = 256 << 10;
 /// After a long outage, a standby need not make up for more than this.
 const RATE_WINDOW: Duration = Duration::from_secs(8);
 const MAX_MARKS: usize = 256;
+/// Commits are slow once so many of the last eight samples have found them paused.
+const SLOW_SAMPLES: u32 = 4;
 
 pub struct ProgressSample<'a> {
     pub configuration: &'a Configuration,
@@ -41,6 +43,8 @@ pub struct ProgressReading {
     pub commit_pause_ms: u64,
     pub backend_wait_ms: u64,
     pub is_stalled: bool,
+    /// Commits keep pausing, and load does not explain it. This is only reported, and moves nothing.
+    pub is_slow: bool,
 }
 
 /// A check that is due. Its outcome goes to [`ProgressMeter::checked`].
@@ -93,6 +97,8 @@ pub struct ProgressMeter {
     passed_at: Option<Instant>,
     standbys: BTreeMap<ReplicaId, StandbyWindow>,
     was_overdue: bool,
+    /// The mask has one bit for each of the last eight samples.
+    paused_samples: u8,
     reading: ProgressReading,
 }
 
@@ -110,7 +116,7 @@ impl ProgressMeter {
         &mut self,
         sample: &ProgressSample<'_>,
         now: Instant,
-        is_excused: impl FnOnce(Duration) -> bool,
+        is_excused: impl Fn(Duration) -> bool,
     ) {
         let configuration = sample.configuration;
         let reached = configuration.reached_by_quorum(|voter| Some(sample.acknowledged.get(&voter)?.0));
@@ -125,12 +131,21 @@ impl ProgressMeter {
         }
         let excess = own_wait.checked_sub(STALLED_AFTER + self.patience);
         let is_overdue = excess.is_some_and(|excess| self.reading.is_stalled || !is_excused(excess));
+        let commit_pause = pause.max(sample.flush_wait);
+        self.paused_samples = (self.paused_samples << 1) | u8::from(commit_pause > self.patience);
+        let keeps_pausing = self.paused_samples.count_ones() >= SLOW_SAMPLES;
+        let is_slow = keeps_pausing && (self.reading.is_slow || !is_excused(Duration::ZERO));
+        if keeps_pausing && !is_slow {
+            // Excused pauses must not count once the excuse has ended.
+            self.paused_samples = 0;
+        }
         self.reading = ProgressReading {
             quorum_wait_ms: replication_wait.max(sample.flush_wait).as_millis() as u64,
-            commit_pause_ms: pause.max(sample.flush_wait).as_millis() as u64,
+            commit_pause_ms: commit_pause.as_millis() as u64,
             backend_wait_ms: sample.backend_wait.max(sample.refused_for).as_millis() as u64,
             // One sample proves nothing, because the daemon may just have been suspended.
             is_stalled: is_overdue && self.was_overdue,
+            is_slow,
         };
         self.was_overdue = is_overdue;
     }
@@ -218,6 +233,11 @@ impl ProgressMeter {
         window.check_at = Some(now + pause);
         window.is_unfed()
     }
+}
+
+/// A standby's flush has the same limit as a primary's. `is_excused` tells whether load explains a longer wait.
+pub fn is_standby_stuck(flush_wait: Duration, patience: Duration, is_excused: impl FnOnce() -> bool) -> bool {
+    flush_wait >= STALLED_AFTER + patience && !is_excused()
 }
 
 fn is_healthy_rate(bytes: u64, within: Duration) -> bool {
@@ -331,6 +351,28 @@ mod tests {
         let cut_off = || Trial { received: |_| None, is_reachable: false, ..BLACK_HOLE };
         assert_eq!(run(cut_off()).stalled_at, Some(2_750));
         assert_eq!(run(Trial { acknowledged: |_| [END, 0], ..cut_off() }).stalled_at, None);
+    }
+
+    #[test]
+    fn repeated_pauses_are_slow_even_just_after_a_commit() {
+        let slow_disk = || Trial { flush_wait: |ms| ms % 2_000, ..IDLE };
+        let lossy = Trial { flushed: |ms| ms + 1, acknowledged: |ms| [ms - ms % 1_000; 2], ..IDLE };
+        for trial in [slow_disk(), lossy] {
+            let last = run(trial).last;
+            assert_eq!((last.commit_pause_ms, last.is_slow), (0, true));
+        }
+        assert!(!run(Trial { is_excused: true, ..slow_disk() }).last.is_slow);
+        assert!(!run(Trial { patience: Duration::from_secs(2), ..slow_disk() }).last.is_slow);
+        assert!(!run(Trial { flush_wait: |ms| ms.saturating_sub(9_250), ..IDLE }).last.is_slow);
+    }
+
+    #[test]
+    fn a_standby_is_stuck_unless_patience_or_load_covers_its_wait() {
+        let seconds = Duration::from_secs;
+        assert!(is_standby_stuck(seconds(3), seconds(0), || false));
+        assert!(!is_standby_stuck(seconds(2), seconds(0), || false));
+        assert!(!is_standby_stuck(seconds(3), seconds(1), || false));
+        assert!(!is_standby_stuck(seconds(3), seconds(0), || true));
     }
 
     #[test]

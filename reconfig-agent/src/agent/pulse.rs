@@ -37,6 +37,12 @@ impl Agent {
         self.replicas().iter().any(|replica| replica.progress_reading().quorum_wait_ms > 0)
     }
 
+    /// The databases whose commits keep pausing at a primary on this node.
+    pub fn slow_databases(&self) -> BTreeSet<DatabaseId> {
+        let slow = self.replicas().into_iter().filter(|replica| replica.progress_reading().is_slow);
+        slow.map(|replica| replica.database).collect()
+    }
+
     /// Of each database's newest replica on this node.
     pub fn pulses(&self) -> BTreeMap<DatabaseId, ReplicaPulse> {
         let disks = self.0.host.disks();

@@ -2,6 +2,7 @@
 
 use super::Agent;
 use super::fencing::{ReplicaTask, rewinders};
+use super::heavy_work::release_start_place;
 use super::host::HostError;
 use super::lease::MAX_LEASE;
 use super::replica::LocalReplica;
@@ -173,6 +174,7 @@ impl Agent {
             // A failed start changes the process and the tunnel too; that must not cut the backoff short.
             let failed = outcome.is_err();
             let is_streaming = tunnel.borrow().is_some();
+            release_start_place(&replica, record.as_ref(), is_streaming);
             let is_settled = has_leader && is_streaming && matches!(outcome, Ok(ReconcileResult::Attached));
             let wait = match outcome {
                 Ok(ReconcileResult::Gone) => break,
@@ -390,6 +392,7 @@ impl Agent {
             if !state.is_failed() {
                 state.run = RunState::Running;
                 state.undone_rewinds = 0;
+                state.has_given_up_source = false;
             }
             state.next_task(replica.id, database)
         };

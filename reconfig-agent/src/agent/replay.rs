@@ -15,7 +15,7 @@ use tokio::sync::MutexGuard;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that has replayed all there is gets a sample in one of so many rounds.
-const IDLE_ROUNDS: u32 = 8;
+const STILL_ROUNDS: u32 = 8;
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
 struct InstanceRounds {
@@ -33,8 +33,8 @@ impl InstanceRounds {
         if replica.state().is_gone {
             return Ok(NextRun::OnTrigger);
         }
-        *round = (*round + 1) % IDLE_ROUNDS;
-        let is_due = *round == 0 || watch.has_fault() || !agent.is_idle(replica);
+        *round = (*round + 1) % STILL_ROUNDS;
+        let is_due = *round == 0 && !instance.is_idle() || watch.has_fault() || !agent.is_wal_still(replica);
         let checked = if is_due { agent.check_replay(replica, instance, watch).await } else { Ok(()) };
         // The reconciler does the repairs, and that of a standby that streams rarely runs by itself.
         let is_standby = is_running_standby(replica);

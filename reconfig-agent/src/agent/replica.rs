@@ -3,6 +3,7 @@
 use crate::agent::fencing::FencingState;
 use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
 use crate::agent::progress_meter::{ProgressMeter, ProgressReading};
+use crate::agent::rewind_wait::RewindWait;
 use crate::agent::source_failures::SourceFailures;
 use crate::decide::repair_order::{ATTEMPTS, RepairHistory};
 use crate::decide::replay::ReplayFault;
@@ -17,6 +18,7 @@ use quorate_model::{
     CapacityGoal, CopyProgress, DatabaseId, Epoch, Lsn, Position, ReplicaId, ReplicaReport, RunState,
     Wraparound,
 };
+use quorate_tasks::WorkTicket;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -68,17 +70,26 @@ pub struct LocalState {
     pub observed_at: Option<tokio::time::Instant>,
     pub source_failures: SourceFailures,
     pub undone_rewinds: u32,
+    pub rewind_wait: Option<RewindWait>,
+    /// No election clears this, because the coordinator may already be setting the replica aside.
+    pub has_given_up_source: bool,
     pub scrub: Option<CopyProgress>,
     pub wraparound: Option<Wraparound>,
     /// See [`quorate_model::ReplicaDetails::is_stranded`].
     pub is_stranded: bool,
     pub sleep: SleepReadiness,
+    /// When a client last used the database or waited for it at this node.
+    pub client_seen_at: Option<Instant>,
+    /// The version of the database's record at the last sample.
+    pub sampled_version: Option<u64>,
     /// See [`quorate_model::ReplicaDetails::is_queued`].
     pub is_queued: bool,
     /// When the replica's heavy work last advanced, or left the queue.
     pub progress_at: Option<tokio::time::Instant>,
     /// A further start takes no place in the work queue, because an election may wait for it.
     pub was_started: bool,
+    /// The place of its first start, and when that start ended. It is kept through the election that follows.
+    pub start_place: Option<(WorkTicket, tokio::time::Instant)>,
     /// Its reconciler has ended. Another [`LocalReplica`] may have its files by now.
     pub is_gone: bool,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
@@ -137,7 +148,7 @@ impl LocalState {
     }
 
     pub fn has_given_up_rewinds(&self) -> bool {
-        self.run == RunState::Divergent && self.undone_rewinds >= ATTEMPTS
+        self.run == RunState::Divergent && (self.undone_rewinds >= ATTEMPTS || self.has_given_up_source)
     }
 }
 
@@ -180,9 +191,12 @@ impl LocalReplica {
             wraparound: None,
             is_stranded: false,
             sleep: SleepReadiness::default(),
+            client_seen_at: None,
+            sampled_version: None,
             is_queued: false,
             progress_at: None,
             was_started: false,
+            start_place: None,
             is_gone: false,
             replay: ReplayMeter::default(),
             replay_fault: None,
@@ -190,6 +204,8 @@ impl LocalReplica {
             observed_at: None,
             source_failures: SourceFailures::default(),
             undone_rewinds: 0,
+            rewind_wait: None,
+            has_given_up_source: false,
             divergent_at: None,
         };
         LocalReplica {

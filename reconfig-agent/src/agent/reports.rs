@@ -22,10 +22,12 @@ const SAMPLE: Duration = Duration::from_millis(250);
 /// A replica of which the tunnels tell everything is asked in one of so many rounds.
 const QUIET_ROUNDS: u64 = 4;
 /// And one whose WAL stands still, in one of so many.
-const IDLE_ROUNDS: u64 = 32;
+const STILL_ROUNDS: u64 = 32;
 const SAMPLE_DEADLINE: Duration = Duration::from_millis(500);
 /// Shorter than an admin statement's wait for a node.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(250);
+/// A client that was seen this recently will probably wait for a failover.
+const RECENT_CLIENT: Duration = Duration::from_secs(5);
 const PUSH_DEADLINE: Duration = Duration::from_millis(500);
 
 impl Agent {
@@ -44,10 +46,11 @@ impl Agent {
     async fn sample(&self, round: u64) -> TaskResult {
         let began = Instant::now();
         let replicas = self.replicas();
+        self.note_uses(&replicas);
         self.measure_progress(&replicas);
-        let due = replicas.iter().filter(|replica| {
-            let rounds = if self.is_idle(replica) {
-                IDLE_ROUNDS
+        let due = replicas.iter().filter(|replica| !self.is_idle(replica)).filter(|replica| {
+            let rounds = if self.is_wal_still(replica) {
+                STILL_ROUNDS
             } else if self.is_quiet(replica) {
                 QUIET_ROUNDS
             } else {
@@ -77,7 +80,7 @@ impl Agent {
     }
 
     /// Whether it is quiet, has all its primary's WAL, and no client uses it.
-    pub(super) fn is_idle(&self, replica: &LocalReplica) -> bool {
+    pub(super) fn is_wal_still(&self, replica: &LocalReplica) -> bool {
         let (role, sampled) = {
             let state = replica.state();
             (state.role, state.report.as_ref().map(|report| (report.flush_lsn, report.size_bytes)))
@@ -170,9 +173,18 @@ impl Agent {
             report.details.copy =
                 Some(*instance.seed_progress().borrow()).filter(|copy| is_copying && copy.total_bytes > 0);
             report.details.parameters = instance.parameter_report();
+            // The last sample of an idle instance may only have begun a measurement.
+            if instance.is_idle() {
+                report.size_bytes = instance.size_bytes();
+            }
+            if leads {
+                report.details.is_lock_table_full = instance.is_lock_table_full();
+                report.details.catalog_lock_wait_ms = instance.catalog_locked_for().as_millis() as u64;
+            }
             self.report_slots(replica, &mut report);
             let state = replica.state();
             report.details.is_stranded = state.is_stranded;
+            report.details.has_clients = state.client_seen_at.is_some_and(|at| at.elapsed() < RECENT_CLIENT);
             if state.role == InstanceRole::Primary {
                 (report.details.scrub, report.details.wraparound) = (state.scrub, state.wraparound.clone());
             }

@@ -11,6 +11,7 @@ use super::heavy_work::listed_step;
 use super::host::{HostError, ReplicaInstance};
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
+use super::rewind_wait::RewindWait;
 use super::work_needs;
 use crate::decide::OrderError;
 use crate::instance::InstanceError;
@@ -18,6 +19,7 @@ use crate::tunnel::Route;
 use quorate_model::{Database, PartitionMap, Phase, RunState};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The first check is delayed too, so that an error from before the rewind does not count.
 const WAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -77,11 +79,32 @@ impl Agent {
         if is_final && !is_reversible {
             replica.set_run(RunState::Failed(format!("the rewind failed: {error}")));
         } else {
-            // The data is unchanged, so the rewind is retried until the coordinator gives it up.
+            // The data is unchanged, so the rewind is retried until it is given up.
             replica.set_run(RunState::Divergent);
+            let lacks_source = !is_reversible && matches!(error, InstanceError::SourceNotReady(_));
+            self.update_rewind_wait(replica, database, lacks_source);
         }
         self.0.changed.notify_one();
         Err(error.into())
+    }
+
+    /// Counts a failed attempt against the candidate, unless an election, the link or overload explains it.
+    fn update_rewind_wait(&self, replica: &LocalReplica, database: &Database, lacks_source: bool) {
+        let map = self.map();
+        let Some(latest) = map.databases.get(&replica.database) else { return };
+        let Some(record) = latest.replicas.get(&replica.id) else { return };
+        let is_promoting = latest.epoch == database.epoch && matches!(latest.phase, Phase::Promoting { .. });
+        let counts =
+            lacks_source && is_promoting && self.has_sound_path(database) && !self.verdicts().is_overloaded;
+        let mut state = replica.state();
+        let before = state.rewind_wait.take();
+        if counts {
+            let now = Instant::now();
+            let wait = RewindWait::after_failure(before, database.epoch, now);
+            let is_over = wait.is_over(record.state, state.position(), now);
+            state.rewind_wait = Some(wait);
+            state.has_given_up_source |= is_over;
+        }
     }
 
     /// Returns true when an election cannot cover without this replica's position.

@@ -1,5 +1,6 @@
 //! What a replica knows of its anchor, and a primary of its standbys'. See `slots` for the mechanism.
 
+use crate::decide::slots::SlotSurvey;
 use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId, SlotsReport};
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ pub struct SlotsState {
     pub anchor: AnchorState,
     /// The anchor's position before its last advance.
     pub settled: Lsn,
+    /// The last survey of an idle instance and its time, until the daemon may have changed a slot.
+    pub idle_survey: Option<(SlotSurvey, Instant)>,
     /// Of a standby: it has an anchor, or its primary has none.
     pub is_fit: bool,
     /// Of a standby: it has failed to get one, time and again.

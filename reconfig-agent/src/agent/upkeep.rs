@@ -1,5 +1,5 @@
 //! What a replica's instance needs every second or two: its parameters, its slots, the room for its WAL, and a look at
-//! its checksum failures and transaction ids.
+//! its checksum failures, file errors and transaction ids.
 
 use super::Agent;
 use super::host::HostError;
@@ -12,6 +12,8 @@ const PRIMARY_CHECK_ROUNDS: u64 = 2;
 /// Slots and the disk are looked at after this much WAL, or after this many rounds.
 const WAL_CHECK_BYTES: u64 = 4 << 20;
 const WAL_CHECK_ROUNDS: u64 = 60;
+/// A vacuum of an idle primary may find a wrong checksum without writing WAL.
+const IDLE_CHECK_ROUNDS: u64 = 600;
 
 #[derive(Default)]
 pub(super) struct UpkeepRounds {
@@ -49,7 +51,13 @@ impl Agent {
         let Some(flushed) = flushed.map(|position| position.lsn) else { return Ok(reloaded?) };
         // A primary that has run out of transaction ids never gets to lead.
         let is_primary = replica.state().role == InstanceRole::Primary;
-        if is_primary && rounds.round.is_multiple_of(PRIMARY_CHECK_ROUNDS) {
+        let is_idle = instance.is_idle();
+        // An idle instance is checked once after each piece of WAL, such as a checkpoint.
+        let is_due = |period| {
+            if is_idle { flushed != rounds.wal_checked_at } else { rounds.round.is_multiple_of(period) }
+        };
+        let is_wal_check_due = is_due(WAL_CHECK_ROUNDS);
+        if is_primary && (is_due(PRIMARY_CHECK_ROUNDS) || rounds.round.is_multiple_of(IDLE_CHECK_ROUNDS)) {
             let check = instance.check_primary().await?;
             let wraparound = instance.wraparound(check.id_age).await?;
             let is_new =
@@ -70,11 +78,13 @@ impl Agent {
             // The reconciler arranges them again.
             state.slots.take_if(|_| check.has_lost_slot);
         }
-        if flushed.since(rounds.wal_checked_at) >= WAL_CHECK_BYTES
-            || rounds.round.is_multiple_of(WAL_CHECK_ROUNDS)
-        {
+        let has_much_wal = flushed.since(rounds.wal_checked_at) >= WAL_CHECK_BYTES;
+        if has_much_wal || is_wal_check_due {
             rounds.wal_checked_at = flushed;
-            instance.measure_wal_budget().await?;
+            // A new budget rewrites the configuration, and an idle instance uses none of it.
+            if has_much_wal || !is_idle {
+                instance.measure_wal_budget().await?;
+            }
             self.release_wal(replica, instance, database, leads).await?;
             // The archive that it wrote as the owner has ended.
             let mut archives = map.backups.of(database.id).peekable();
@@ -83,6 +93,12 @@ impl Agent {
             if database.is_following() && is_finished {
                 instance.release_log().await?;
             }
+        }
+        if leads
+            && map.supports(Feature::Repair)
+            && let Some(damage) = instance.check_suspect_file().await?
+        {
+            self.mark_damaged(database.id, replica.id, damage).await?;
         }
         Ok(reloaded?)
     }

@@ -2,7 +2,7 @@
 
 use super::fencing::route;
 use quorate_model::tenants::TEMPLATE;
-use quorate_model::{Database, OperationStep, PartitionMap, Phase, ReplicaId, ReplicaState};
+use quorate_model::{Database, OperationStep, PartitionMap, Phase, ReplicaId, ReplicaState, SettingOwner};
 use quorate_tasks::WorkKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,9 +28,14 @@ fn restores_quorum(database: &Database, replica: ReplicaId) -> bool {
     !database.is_following() && !commits_without
 }
 
-pub(super) fn to_start(_: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+pub(super) fn to_start(map: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
+    // A restarted primary serves only after an election, and becomes urgent with the other replicas when that begins.
+    // While failover is suspended, it must run first.
+    let awaits_election =
+        database.current.primary == replica && !map.is_failover_suspended(SettingOwner::Database(database));
     WorkNeed::Place(match database.phase {
         Phase::Waking => WorkKind::Wake,
+        Phase::Stable if awaits_election => WorkKind::Start,
         _ if restores_quorum(database, replica) => WorkKind::QuorumStart,
         _ => WorkKind::Start,
     })

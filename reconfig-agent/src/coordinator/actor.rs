@@ -1,32 +1,31 @@
-//! The coordinator's event loop. It collects reports, runs the decisions and dispatches them.
+//! The coordinator's event loop. It receives events, and runs the decisions for the databases on its agenda.
 
+mod dispatch;
+mod elections;
 mod event_log;
+mod observations;
 mod orders;
 mod proposals;
 mod rebuilds;
 
 use super::agenda::Agenda;
 use super::election_pacing::ElectionPacing;
-use super::failpoint;
-use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
+use super::inbox::CoordinatorEvent;
 use super::move_pacing::MovePacing;
 use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
 use super::report_book::ReportBook;
 use super::step_timer::StepTimer;
 use super::wake_pacing::WakePacing;
-use crate::decide::{self, ClusterView, Decision, OperationClaim, TermProgress, Timers, Trigger, Urgency};
-use crate::map::{Leader, MapAccess, ProposeError};
-use parking_lot::Mutex;
-use proposals::failpoint_name;
-use quorate_clock::unix_ms;
-use quorate_model::settings::REBUILDS_PER_NODE;
-use quorate_model::sleep::{SLEEP_DUE, WakeCause};
-use quorate_model::{
-    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeFault, NodeId, NodeVerdicts,
-    OperationId, OperationStep, PartitionMap, Phase, ReplicaReport,
+use crate::decide::{
+    self, ClusterView, Decision, OperationClaim, TermProgress, Timers, TroubleCache, Urgency,
 };
-use quorate_tasks::{begin_run, spawn_once};
+use crate::map::{Leader, MapAccess};
+use parking_lot::Mutex;
+use quorate_clock::unix_ms;
+use quorate_model::sleep::SLEEP_DUE;
+use quorate_model::{DatabaseId, NodeId, NodeVerdicts, OperationId, OperationStep, PartitionMap, Phase};
+use quorate_tasks::begin_run;
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -214,89 +213,6 @@ impl Actor {
         }
     }
 
-    fn publish_down(&self) {
-        let down = self.nodes.down.keys().copied().collect();
-        *self.shared_down.lock() = down;
-    }
-
-    fn recheck(&mut self) {
-        let map = self.watch.borrow().clone();
-        self.reports.forget(&map, self.now_ms());
-        self.nodes.down.retain(|node, _| !map.roster.removed.contains(node) || map.is_leaving(*node));
-        // The ring does not watch those that a recovery of the map has shut out.
-        for &node in map.roster.leaving.intersection(&map.roster.removed) {
-            self.nodes.check(node, self.me, 0, &self.peers, &self.inbox);
-        }
-        let down: Vec<(NodeId, NodeId, u64)> =
-            self.nodes.down.iter().map(|(n, d)| (*n, d.reported_by, d.silent_ms)).collect();
-        for (node, reporter, silent_ms) in down {
-            self.nodes.check(node, reporter, silent_ms, &self.peers, &self.inbox);
-        }
-    }
-
-    fn on_reports(&mut self, from: NodeId, reports: Vec<ReplicaReport>, are_all: bool, now: u64) {
-        self.nodes.mark_up(from);
-        self.publish_down();
-        let map = self.follow_map();
-        let absent = if are_all { self.reports.absent(&map, from, &reports) } else { Vec::new() };
-        for report in absent.into_iter().chain(reports) {
-            let database = report.database;
-            // Nodes report to a new leader before it knows that it leads.
-            if self.reports.record(&map, report, now) {
-                self.agenda.note([database]);
-            }
-        }
-    }
-
-    /// Returns the newest map, and puts the databases that it changed on the agenda.
-    fn follow_map(&mut self) -> Arc<PartitionMap> {
-        let map = self.watch.borrow().clone();
-        let changed = map.databases.changed_since(&self.seen.databases);
-        for id in &changed {
-            self.reports.follow(self.seen.databases.get(id), map.databases.get(id));
-        }
-        if self.leading_since_ms.is_some() {
-            self.agenda.note(changed);
-        }
-        self.seen = map.clone();
-        map
-    }
-
-    /// Puts the databases of the nodes that went or came back on the agenda.
-    fn follow_nodes(&mut self, map: &PartitionMap) {
-        let down: BTreeSet<NodeId> = self.nodes.down.keys().copied().collect();
-        for node in down.symmetric_difference(&self.seen_down) {
-            self.agenda.note(map.databases.on_node(*node).map(|database| database.id));
-        }
-        self.seen_down = down;
-    }
-
-    /// Puts the databases of the nodes whose verdicts have changed on the agenda.
-    fn follow_verdicts(&mut self, verdicts: Arc<NodeVerdicts>) {
-        let before = std::mem::replace(&mut self.nodes.verdicts, verdicts.clone());
-        if before.faults == verdicts.faults {
-            return;
-        }
-        let map = self.watch.borrow().clone();
-        let now_ms = self.now_ms();
-        let faulty: BTreeSet<NodeId> = verdicts.faults.keys().copied().collect();
-        if self.leading_since_ms.is_some() {
-            for node in faulty.symmetric_difference(&self.reports.faulty_nodes) {
-                self.agenda.note(map.databases.on_node(*node).map(|database| database.id));
-            }
-        }
-        // A replica would otherwise be replaced at the end of a long fault, just before it catches up.
-        for (node, fault) in before.faults.iter().filter(|(node, _)| !faulty.contains(*node)) {
-            self.reports.restart_timers(&map, *node, now_ms);
-            if let NodeFault::Cut { peer } = fault {
-                self.reports.restart_timers(&map, *peer, now_ms);
-                self.nodes.restart_timer(*node, now_ms);
-                self.nodes.restart_timer(*peer, now_ms);
-            }
-        }
-        self.reports.faulty_nodes = faulty;
-    }
-
     /// A new leader starts from the map alone.
     fn follow_leadership(&mut self) {
         let Leader { is_me: leads, term, .. } = *self.leader.borrow();
@@ -333,6 +249,23 @@ impl Actor {
         }
     }
 
+    fn view<'a>(&'a self, map: &'a PartitionMap, now_ms: u64, troubles: TroubleCache) -> ClusterView<'a> {
+        ClusterView {
+            me: self.me,
+            now_ms,
+            unix_ms: unix_ms(),
+            leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
+            map,
+            down: &self.nodes.down,
+            verdicts: &self.nodes.verdicts,
+            disks: &self.nodes.disks,
+            reports: &self.reports.latest,
+            timers: &self.timers,
+            claims: &self.claims,
+            troubles,
+        }
+    }
+
     fn decide(&mut self) {
         let map = self.follow_map();
         self.follow_nodes(&map);
@@ -354,36 +287,22 @@ impl Actor {
                 continue;
             };
             let term = database.epoch.term();
-            let progress = self.progress.entry(database.id).or_insert_with(|| TermProgress::new(term));
-            if progress.term != term {
-                *progress = TermProgress::new(term);
-            }
+            // The view borrows the whole actor, so the progress is taken out while it changes.
+            let known = self.progress.remove(&id).filter(|progress| progress.term == term);
+            let mut progress = known.unwrap_or_else(|| TermProgress::new(term));
             progress.enter(database.phase.name(), now_ms);
-            let view = ClusterView {
-                me: self.me,
-                now_ms,
-                unix_ms: unix_ms(),
-                leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
-                map: &map,
-                down: &self.nodes.down,
-                verdicts: &self.nodes.verdicts,
-                disks: &self.nodes.disks,
-                reports: &self.reports.latest,
-                timers: &self.timers,
-                claims: &self.claims,
-                troubles: troubles.clone(),
-            };
+            let view = self.view(&map, now_ms, troubles.clone());
             progress.rests_until_ms = self.moves.rests_until_ms(id);
-            decide::note_excuse(&view, database, progress);
-            let acts = decide::next(&view, database, progress);
+            decide::note_excuse(&view, database, &mut progress);
+            let acts = decide::next(&view, database, &progress);
             let urgency = decide::urgency(&view, database);
+            let unix_ms = view.unix_ms;
+            self.progress.insert(id, progress);
             self.agenda.rate(id, urgency);
             let is_done =
-                || map.database_value(id, &SLEEP_DUE).is_some_and(|due_ms| due_ms + IN_USE_MS < view.unix_ms);
+                || map.database_value(id, &SLEEP_DUE).is_some_and(|due_ms| due_ms + IN_USE_MS < unix_ms);
             if database.is_asleep()
-                || urgency == Urgency::Settled
-                    && is_done()
-                    && map.pending_work(database, view.unix_ms).is_none()
+                || urgency == Urgency::Settled && is_done() && map.pending_work(database, unix_ms).is_none()
             {
                 self.wakes.end(id);
             }
@@ -398,11 +317,7 @@ impl Actor {
             }
         }
         if !elections.is_empty() {
-            self.elections.expire(now_ms);
-            // A switchover has closed its gate already, and a wake has started its instances.
-            elections.retain(|(id, _, trigger)| {
-                trigger.switchover || trigger.is_wake() || self.elections.admit(*id, map.nodes.len(), now_ms)
-            });
+            self.schedule_elections(&map, &mut elections, now_ms);
         }
         self.elect(&map, elections);
         self.rebuild(&map, troubles);
@@ -416,184 +331,6 @@ impl Actor {
         self.progress.remove(&dropped);
         self.laps.remove(&dropped);
         self.wakes.end(dropped);
-    }
-
-    /// Proposes all elections of one pass in a single log entry.
-    fn elect(&mut self, map: &PartitionMap, elections: Vec<(DatabaseId, u64, Trigger)>) {
-        if elections.is_empty() {
-            return;
-        }
-        let mut commands = Vec::new();
-        for (database, version, trigger) in &elections {
-            self.proposing.insert(*database, Proposing { version: *version, ended: false });
-            // The election that ends a switchover continues the switchover's timer.
-            if !(trigger.switchover && self.laps.contains_key(database)) {
-                self.laps.insert(*database, StepTimer::begin(trigger.detect_ms, self.now_us()));
-            }
-            let name = map.databases.get(database).map(|d| map.full_name(d));
-            if !trigger.is_wake() {
-                tracing::warn!(database = name, reason = trigger.reason, "electing a primary");
-            }
-            commands.push(Command::Reconfigure {
-                database: *database,
-                version: *version,
-                change: DatabaseChange::Elect { coordinator: self.me },
-            });
-        }
-        let point = FailpointSite { scope: "electing", step: "record_elect" };
-        failpoint::hit(point.scope, "before", point.step);
-        let (map, inbox) = (self.map.clone(), self.inbox.clone());
-        spawn_once("coordinator.propose", async move {
-            let outcome = map.propose(Command::Batch(commands)).await;
-            for (i, (database, version, trigger)) in elections.into_iter().enumerate() {
-                let outcome = match &outcome {
-                    Ok(CommandResult::Batch(results)) => match results.get(i) {
-                        Some(Ok(applied)) => Ok(applied.clone()),
-                        Some(Err(refusal)) => Err(ProposeError::Refused(refusal.clone())),
-                        None => Err(ProposeError::Unavailable("no answer".to_owned())),
-                    },
-                    Ok(other) => Ok(other.clone()),
-                    Err(e) => Err(e.clone()),
-                };
-                let proposal = PendingProposal::Elect(trigger);
-                let _ = inbox
-                    .send(CoordinatorEvent::Proposed { database, version, proposal, point, outcome })
-                    .await;
-            }
-        });
-    }
-
-    /// Fences the primaries of a node that an operator suspects. Healthy ones are re-elected.
-    fn on_forced_suspicion(&mut self, node: NodeId, reporter: NodeId) {
-        let Some(leading_since_ms) = self.leading_since_ms else { return };
-        let map = self.watch.borrow().clone();
-        let view = ClusterView {
-            me: self.me,
-            now_ms: self.now_ms(),
-            unix_ms: unix_ms(),
-            leading_since_ms,
-            map: &map,
-            down: &self.nodes.down,
-            verdicts: &self.nodes.verdicts,
-            disks: &self.nodes.disks,
-            reports: &self.reports.latest,
-            timers: &self.timers,
-            claims: &self.claims,
-            troubles: decide::TroubleCache::default(),
-        };
-        let (busy, free): (Vec<_>, Vec<_>) = map
-            .databases
-            .on_node(node)
-            .filter_map(|d| {
-                let trigger = decide::failover::suspected(&view, d, node, reporter)?;
-                Some((d.id, d.version, trigger))
-            })
-            .partition(|(id, ..)| self.proposing.contains_key(id));
-        if free.is_empty() && !busy.is_empty() {
-            // Retries after the proposal in flight.
-            let inbox = self.inbox.clone();
-            spawn_once("coordinator.force_suspicion", async move {
-                tokio::time::sleep(TICK).await;
-                let _ = inbox.send(CoordinatorEvent::ForcedSuspicion { node, reporter }).await;
-            });
-        }
-        self.elect(&map, free);
-    }
-
-    fn dispatch(&mut self, map: &PartitionMap, database: &Database, act: Decision) {
-        if self.before_failpoint.as_ref().is_some_and(|proposal| !proposal.is_finished()) {
-            return;
-        }
-        let word = |id: OperationId| map.operations.get(&id).map_or("operation", |o| o.kind.failpoint_name());
-        let now_ms = unix_ms();
-        if let Decision::Claim { operation, attempt } = act {
-            self.claim(operation, attempt, FailpointSite { scope: word(operation), step: "claim" });
-            return;
-        }
-        if self.proposing.contains_key(&database.id) {
-            return;
-        }
-        if let Decision::Propose { change, .. } | Decision::Advance { change: Some(change), .. } = &act
-            && self.refusals.is_paused(database, change, self.now_ms())
-        {
-            return;
-        }
-        if let Decision::Propose { change: DatabaseChange::Wake { cause, .. }, .. } = &act {
-            let per_node =
-                map.integer_setting(quorate_model::SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
-            let has_turn = *cause == WakeCause::Order
-                || self.wakes.admit(database.id, per_node * map.nodes.len(), self.now_ms());
-            if !has_turn {
-                return;
-            }
-            if map.node_without_room(database).is_some() {
-                // Neither routine nor an archive that fails takes memory from the databases that are awake.
-                let now_ms = quorate_clock::unix_ms();
-                let is_urgent = map
-                    .pending_work(database, now_ms)
-                    .map_or(*cause == WakeCause::Repair, |(cause, _)| cause == WakeCause::Order);
-                if let Some(refusal) = map.wake(database, *cause, now_ms).filter(|_| is_urgent) {
-                    let map = self.map.clone();
-                    spawn_once("coordinator.propose", async move { map.propose(refusal).await });
-                }
-                return;
-            }
-        }
-        match act {
-            Decision::Order(order) => self.order(database, order),
-            Decision::Elect(_) | Decision::Claim { .. } => {}
-            Decision::Propose { change, note } => {
-                if matches!(change, DatabaseChange::Promote { .. }) {
-                    self.lap(database.id, "fence");
-                }
-                if let (DatabaseChange::Stabilize { .. }, Phase::Promoting { .. }) =
-                    (&change, &database.phase)
-                {
-                    let is_same =
-                        self.progress.get(&database.id).is_some_and(decide::failover::is_reelection);
-                    self.elections.end(database.id, !is_same);
-                }
-                tracing::debug!(database = %database.id, ?change, "proposing");
-                let point = FailpointSite { scope: database.phase.name(), step: failpoint_name(&change) };
-                let command = Command::Reconfigure {
-                    database: database.id,
-                    version: database.version,
-                    change: change.clone(),
-                };
-                let event = self.event(map, database, note);
-                self.propose(database, command, PendingProposal::Change(change, event), point);
-            }
-            Decision::Advance { operation, attempt, step, change, note } => {
-                if change.is_none() && !self.note_advance(operation, &step) {
-                    return;
-                }
-                let point = FailpointSite { scope: word(operation), step: step.failpoint_name() };
-                tracing::info!(database = %database.id, %operation, attempt, %step, "operation");
-                let with = change.clone().map(|change| (database.version, change));
-                let command = Command::Advance { operation, attempt, step, change: with, now_ms };
-                match change {
-                    Some(change) => {
-                        let event = self.event(map, database, note);
-                        self.propose(database, command, PendingProposal::Change(change, event), point);
-                    }
-                    None => self.spawn_progress(command, point),
-                }
-            }
-            Decision::Abort { operation, attempt, because } => {
-                tracing::warn!(database = %database.id, %operation, because, "giving an operation up");
-                let (attempt, because) = (Some(attempt), Some(because));
-                let command = Command::CancelOperation { operation, attempt, because, now_ms };
-                let point = FailpointSite { scope: word(operation), step: "give_up" };
-                self.propose(database, command, PendingProposal::Operation(None), point);
-            }
-            Decision::EndOperation { operation, attempt, state, note } => {
-                tracing::info!(database = %database.id, %operation, ?state, "operation ends");
-                let command = Command::EndOperation { operation, attempt, state, now_ms };
-                let point = FailpointSite { scope: word(operation), step: "end" };
-                let event = self.event(map, database, note);
-                self.propose(database, command, PendingProposal::Operation(event), point);
-            }
-        }
     }
 
     fn lap(&mut self, id: DatabaseId, name: &str) {

@@ -7,7 +7,7 @@ use crate::protocol::{PingNode, ask_disks, ask_reports_of, retain_own};
 use quorate_model::disk::replica_disk;
 use quorate_model::{DiskReport, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::spawn_once;
-use quorate_transport::{PeerNetwork, TypedCalls};
+use quorate_transport::{PeerNetwork, Service, TypedCalls, pad_probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -215,17 +215,47 @@ fn ping(
 ) {
     let (peers, inbox, began) = (peers.clone(), inbox.clone(), Instant::now());
     spawn_once("coordinator.ping", async move {
-        let answered = peers.ask(node, PingNode, deadline).await.is_ok();
+        let shared = async { peers.ask(node, PingNode, deadline).await.is_ok() };
+        // Nobody suspects the node in a roll call, and a firewall may only have forgotten the shared connection.
+        let anew = async {
+            silent_ms.is_none()
+                && peers.call_anew(node, Service::Probe, pad_probe(&[]), deadline).await.is_ok()
+        };
+        let answered = either_answers(shared, anew, deadline / 2).await;
         let silent_ms = silent_ms.unwrap_or(began.elapsed().as_millis() as u64);
         // Fails only if the actor has stopped.
         let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
     });
 }
 
+/// Begins `second` if `first` is still silent after `delay`. A failure of `first` is final.
+async fn either_answers(
+    first: impl Future<Output = bool>,
+    second: impl Future<Output = bool>,
+    delay: Duration,
+) -> bool {
+    let delayed = async {
+        tokio::time::sleep(delay).await;
+        second.await
+    };
+    tokio::select! {
+        biased;
+        answered = first => answered,
+        true = delayed => true,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_model::{LinkFault, NodeFault};
+
+    #[tokio::test]
+    async fn a_new_connection_answers_only_for_a_silent_one() {
+        use std::future::{pending, ready};
+        assert!(either_answers(pending(), ready(true), Duration::ZERO).await);
+        assert!(!either_answers(ready(false), ready(true), Duration::ZERO).await);
+    }
 
     #[test]
     fn a_report_does_not_bring_a_faulty_node_back() {

@@ -83,8 +83,8 @@ pub fn choose_primary(ballot: &ElectionInput<'_>) -> ElectionResult {
 }
 
 /// The election as it would be if the replies of `left_out` had not arrived yet, so the others must cover by
-/// themselves (safety:fence-covers-all). `None` if they do not, or if their winner would have only placeholders.
-pub(super) fn choose_without(
+/// themselves (safety:fence-covers-all). `None` if they do not.
+pub(super) fn choose_among_others(
     ballot: &ElectionInput<'_>,
     left_out: &BTreeSet<ReplicaId>,
 ) -> Option<Configuration> {
@@ -93,8 +93,17 @@ pub(super) fn choose_without(
     let awaited = BTreeSet::new();
     let others = ElectionInput { fences: &fences, awaited: &awaited, ..*ballot };
     let ElectionResult::Elected(elected) = choose_primary(&others) else { return None };
-    let best = fences.get(&elected.primary)?.position?;
-    let can_commit = elected.voters.iter().any(|voter| can_vote(&others, *voter, &best));
+    Some(elected)
+}
+
+/// The result of [`choose_among_others`], unless its winner would have only placeholders.
+pub(super) fn choose_without(
+    ballot: &ElectionInput<'_>,
+    left_out: &BTreeSet<ReplicaId>,
+) -> Option<Configuration> {
+    let elected = choose_among_others(ballot, left_out)?;
+    let best = ballot.fences.get(&elected.primary)?.position?;
+    let can_commit = elected.voters.difference(left_out).any(|voter| can_vote(ballot, *voter, &best));
     can_commit.then_some(elected)
 }
 

@@ -3,16 +3,18 @@
 //! The primary's unsent WAL would win an ordinary election. So the map first marks it as down, and elections leave a
 //! marked primary out if they can. The mark outlives the coordinator. While the other replicas could not commit by
 //! themselves, the primary stays and serves what it can, unless a switchover helps that keeps it as a voter.
+//! A primary that can serve nothing gives way even to a single survivor, from which a new voter is then built.
 
 use super::decision::{Decision, EventDraft};
-use super::loss::is_down;
+use super::free_nodes::possible_node;
+use super::loss::{is_divergent, is_down};
 use super::order::{Fenced, OrderKind};
 use super::progress::{ElectionCause, TermProgress, Trigger};
 use super::timers::Timers;
 use super::view::ClusterView;
 use quorate_model::{
-    Database, DatabaseChange, EventKind, LinkFault, NodeFault, NodeVerdicts, PartitionMap, Phase, ReplicaId,
-    ReplicaState, RunState, SettingOwner,
+    Database, DatabaseChange, EventKind, Feature, LinkFault, NodeFault, NodeId, NodeVerdicts, PartitionMap,
+    Phase, ReplicaId, ReplicaState, RunState, SettingOwner,
 };
 use std::collections::BTreeSet;
 
@@ -91,15 +93,21 @@ fn is_able(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> b
     let Some(report) = view.report(replica) else { return false };
     let runs = match &report.run {
         RunState::Running => true,
-        // A broken primary impairs its standbys. So does a full disk, which only the next poll of the disks shows.
+        // A standby may be impaired only because its primary is broken. Unless a verdict says so, wait until a poll
+        // would have shown that the standby's own disk is full.
         RunState::Impaired(why) if why != Fenced::MAY_BE_RESTORED => {
             is_on_faulty_node(view, database)
                 || view.unhealthy_for(database, replica) > view.timers.restart_patience
         }
         _ => false,
     };
-    let is_unwritable = view.disks.get(&report.node).is_some_and(|disk| disk.state.is_unwritable());
-    runs && !is_unwritable && !database.is_barred(replica) && view.is_usable(report.node)
+    runs && is_eligible(view, database, replica)
+}
+
+/// Whether the replica's position counts in an election, and its node is sound.
+fn is_eligible(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    !database.is_barred(replica)
+        && view.report(replica).is_some_and(|r| !is_unwritable(view, r.node) && view.is_usable(r.node))
 }
 
 /// Whether a promotion of this replica would end soon, and give a sound primary.
@@ -111,17 +119,103 @@ pub(super) fn is_fit_to_lead(replay_lag_ms: u64, is_damaged: bool, timers: &Time
     replay_lag_ms <= timers.quorum_lost_after && !is_damaged
 }
 
+/// The other replicas that could commit.
+fn able_standbys(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> BTreeSet<ReplicaId> {
+    let others =
+        database.copies().filter(|r| *r != database.current.primary && !progress.divergent.contains(r));
+    others.filter(|r| is_able(view, database, *r)).collect()
+}
+
+/// Whether these replicas cover, and one of them can lead.
+fn can_elect(view: &ClusterView<'_>, database: &Database, replicas: &BTreeSet<ReplicaId>) -> bool {
+    let has_leader = database.members().intersection(replicas).any(|r| can_lead(view, database, *r));
+    has_leader && database.is_covered_by(replicas)
+}
+
+/// Whether another replica could be elected, and get a voter afterwards. A member that diverges from a candidate
+/// cannot vote, but it still covers and may win, as it would after the candidate's death.
+fn has_survivor(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    let mut survivors = able_standbys(view, database, progress);
+    if matches!(database.phase, Phase::Promoting { .. }) {
+        let others = database.members().into_iter().filter(|r| *r != database.current.primary);
+        survivors.extend(others.filter(|r| is_divergent(view, *r) && is_eligible(view, database, *r)));
+    }
+    can_elect(view, database, &survivors) && survivors.iter().any(|r| can_get_voter(view, database, *r))
+}
+
 /// Whether the other replicas cover, and are enough for a write quorum.
 pub(super) fn can_others_take_over(
     view: &ClusterView<'_>,
     database: &Database,
     progress: &TermProgress,
 ) -> bool {
+    let able = able_standbys(view, database, progress);
+    able.len() > database.current.k as usize && can_elect(view, database, &able)
+}
+
+pub(super) fn is_unwritable(view: &ClusterView<'_>, node: NodeId) -> bool {
+    view.disks.get(&node).is_some_and(|disk| disk.state.is_unwritable())
+}
+
+/// Whether the primary's own machine is at fault now. A node with an unwritable disk can still pass its verdict.
+fn is_to_blame(view: &ClusterView<'_>, database: &Database) -> bool {
+    let fault = view.node_fault(database, database.current.primary);
+    !matches!(fault, None | Some(NodeFault::Cut { .. } | NodeFault::Flapping))
+        || database.node_of(database.current.primary).is_some_and(|node| is_unwritable(view, node))
+}
+
+/// For how long commits, logins or a barrier have got nowhere, whatever the cause.
+fn outage_ms(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> u64 {
+    let primary = database.current.primary;
+    let awaits_barrier = database.phase != Phase::Stable && !progress.passed_barrier_of(database.epoch);
+    let barrier_ms = if awaits_barrier { view.now_ms.saturating_sub(progress.entered_ms) } else { 0 };
+    let Some(report) = view.report(primary) else { return barrier_ms };
+    // A write that fails does not wait, so the meter sees an idle primary.
+    let failing_ms = if is_unwritable(view, report.node) { view.unhealthy_for(database, primary) } else { 0 };
+    barrier_ms.max(failing_ms).max(report.details.commit_pause_ms).max(report.details.backend_wait_ms)
+}
+
+/// Whether the primary leaves clients as badly off as its death would.
+fn serves_nothing(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    // A primary cannot measure the wait of clients that do not reach it. It dials neither clients nor standbys, so
+    // a fault of its outgoing connections needs a measured outage.
+    let is_unreachable = matches!(
+        view.node_fault(database, database.current.primary),
+        Some(NodeFault::Inbound(link)) if link != LinkFault::Slow
+    );
+    let is_at_fault = is_to_blame(view, database) || is_stalled(view, database, progress);
+    is_unreachable || is_at_fault && outage_ms(view, database, progress) >= view.timers.quorum_lost_after
+}
+
+/// Whether a sound node could build or repair a voter for the survivor. That may be the node of a stalled primary.
+fn can_get_voter(view: &ClusterView<'_>, database: &Database, survivor: ReplicaId) -> bool {
+    // Release 0.9 does not repair a former primary before the database opens.
+    let repairs_members = view.map.supports(Feature::Verdicts);
     let others =
-        database.copies().filter(|r| *r != database.current.primary && !progress.divergent.contains(r));
-    let able: BTreeSet<ReplicaId> = others.filter(|r| is_able(view, database, *r)).collect();
-    let has_leader = database.members().intersection(&able).any(|r| can_lead(view, database, *r));
-    has_leader && able.len() > database.current.k as usize && database.is_covered_by(&able)
+        database.copies().filter(|r| *r != survivor && (repairs_members || *r != database.current.primary));
+    others.filter_map(|r| database.node_of(r)).any(|node| view.is_usable(node) && !is_unwritable(view, node))
+        || possible_node(view, database, &database.node_of(survivor).into_iter().collect()).is_some()
+}
+
+/// Whether an election prefers a survivor that has no voter yet to a marked primary.
+pub(super) fn yields_to(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    survivor: ReplicaId,
+) -> bool {
+    let primary = database.current.primary;
+    // A fenced primary no longer reports its stall.
+    let was_stalled = progress.trigger.as_ref().and_then(Trigger::cause) == Some(ElectionCause::Stalled);
+    survivor != primary
+        && is_marked(database, primary)
+        && (was_stalled || is_to_blame(view, database))
+        && can_lead(view, database, survivor)
+        && can_get_voter(view, database, survivor)
 }
 
 /// Whether the primary makes no progress, and nothing else explains that.
@@ -146,7 +240,9 @@ fn is_stalled(view: &ClusterView<'_>, database: &Database, progress: &TermProgre
 
 /// Why the primary is due to move.
 fn due_cause(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<ElectionCause> {
-    if is_on_faulty_node(view, database) {
+    if is_on_faulty_node(view, database)
+        || is_to_blame(view, database) && serves_nothing(view, database, progress)
+    {
         let rests_until_ms =
             progress.rests_until_ms.min(progress.entered_ms + LONGEST_REST_ON_FAULTY_NODE_MS);
         return (view.now_ms >= rests_until_ms).then_some(ElectionCause::FaultyNode);
@@ -197,7 +293,10 @@ pub(super) fn next_step(
     let switchover =
         target.map(|to| propose(DatabaseChange::Switch { coordinator: view.me, to: Some(to) }, Some(to)));
     let details = view.report(primary).map(|report| &report.details);
-    if !can_others_take_over(view, database, progress) {
+    let has_quorum = can_others_take_over(view, database, progress);
+    let is_worth_rebuilding =
+        serves_nothing(view, database, progress) && has_survivor(view, database, progress);
+    if !has_quorum && !is_worth_rebuilding {
         // A switchover restarts an instance that starts no backends, and keeps it as the voter that commits need.
         let lacks_backends = details.is_some_and(|details| details.backend_wait_ms > details.quorum_wait_ms);
         let needs_restart = cause == ElectionCause::Stalled && lacks_backends;
@@ -205,7 +304,7 @@ pub(super) fn next_step(
         return switchover.filter(|_| needs_restart || avoids_cut);
     }
     let would_stop_late = is_on_faulty_disk(view, database) || loses_large_packets(view, database);
-    if switchover.is_some() && !reports_stall(view, database) && !would_stop_late {
+    if has_quorum && switchover.is_some() && !reports_stall(view, database) && !would_stop_late {
         return switchover;
     }
     if !is_marked(database, primary) {

@@ -125,7 +125,10 @@ fn choose(view: &ClusterView<'_>, progress: &TermProgress, ballot: &ElectionInpu
             ElectionResult::Wait
         }
         ElectionResult::Elected(elected) => {
-            ElectionResult::Elected(with_reachable_voters(view, ballot, elected.primary).unwrap_or(elected))
+            let better = election::choose_among_others(ballot, &left_out)
+                .filter(|others| eviction::yields_to(view, database, progress, others.primary))
+                .or_else(|| with_reachable_voters(view, ballot, elected.primary));
+            ElectionResult::Elected(better.unwrap_or(elected))
         }
         outcome => outcome,
     }
@@ -133,7 +136,7 @@ fn choose(view: &ClusterView<'_>, progress: &TermProgress, ballot: &ElectionInpu
 
 /// Gives the winner only voters that its WAL can reach, if there are any. Like a divergent replica, one behind a broken
 /// link still helps to cover.
-fn with_reachable_voters(
+pub(super) fn with_reachable_voters(
     view: &ClusterView<'_>,
     ballot: &ElectionInput<'_>,
     winner: ReplicaId,
@@ -180,7 +183,7 @@ fn waits_for_incumbent(view: &ClusterView<'_>, database: &Database, progress: &T
 
 /// If a voter is impaired, damaged, on a faulty node, lags or lacks the logical slots, returns the best other one to
 /// prefer in a tie.
-fn unimpaired(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
+pub(super) fn unimpaired(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
     let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
     let voters = &database.current.voters;
     voters.iter().find(|r| {
@@ -249,10 +252,17 @@ pub(super) fn awaited(
                 false => view.since_progress([*r]),
             };
             let waited_for_start = if starting && !is_spare { waited.min(since_excuse) } else { waited };
-            let may_be_slow = *r == incumbent
-                && trigger.is_none_or(|t| !t.switchover)
-                && view.report(*r).is_none_or(|report| report.run.is_responsive());
-            if may_be_slow && waited < view.overload_patience() {
+            let may_be_slow =
+                *r == incumbent && view.report(*r).is_none_or(|report| report.run.is_responsive());
+            let patience = match trigger {
+                // The primary has refused to stop for its clients' sake. Replacing it would abort their transactions.
+                Some(t) if t.cause() == Some(ElectionCause::RetireRefused) => {
+                    view.timers.restart_patience + view.overload_patience()
+                }
+                Some(t) if t.switchover => 0,
+                _ => view.overload_patience(),
+            };
+            if may_be_slow && waited < patience {
                 return true;
             }
             if trigger.is_some_and(|t| t.restart) && members.contains(r) && starting {
@@ -476,9 +486,19 @@ pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         .is_none_or(|operation| switchover::may_abort(view, operation))
     {
         true => OrderAction::Retire { drain_ms },
+        false if view.map.is_switching_harmlessly(database) => OrderAction::RetireIfHarmless { drain_ms },
         false => OrderAction::RetireIfDrained { drain_ms },
     };
     order(view, database, progress, from, retire).into_iter().collect()
+}
+
+/// The last stable primary, if a re-election completes a failover from it. A candidate is elected again when it needs
+/// new voters before it can open.
+pub(crate) fn replaced_by_reelection(database: &Database, progress: &TermProgress) -> Option<ReplicaId> {
+    let former = database.previous.first()?.primary;
+    let since = progress.promoted.as_ref()?.since;
+    let has_never_opened = database.lineage.last().is_some_and(|entry| entry.epoch < since);
+    (is_reelection(progress) && has_never_opened && former != database.current.primary).then_some(former)
 }
 
 /// Whether the elected replica was already a primary.

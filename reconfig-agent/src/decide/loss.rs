@@ -50,14 +50,23 @@ pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, repl
                 >= view.timers.replace_after)
 }
 
+/// Whether the replica and its primary are the two ends of a cut.
+pub(super) fn is_cut_from_primary(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let Some((node, source)) = database.node_of(replica).zip(database.node_of(database.current.primary))
+    else {
+        return false;
+    };
+    view.verdicts.fault(node) == Some(NodeFault::Cut { peer: source })
+        || view.verdicts.fault(source) == Some(NodeFault::Cut { peer: node })
+}
+
 /// Whether the fault lies with the replica's node or link, and a new replica would be no better off.
 fn is_worth_keeping(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     if view.is_cut_off(database, replica) {
         // Two replicas at the ends of a cut can commit only with a third.
-        let has_cut_to = |one, other| matches!(view.node_fault(database, one), Some(NodeFault::Cut { peer }) if database.node_of(other) == Some(peer));
-        let primary = database.current.primary;
-        let reaches_primary = !has_cut_to(replica, primary) && !has_cut_to(primary, replica);
-        return reaches_primary || database.copies > 2 || database.is_following();
+        return !is_cut_from_primary(view, database, replica)
+            || database.copies > 2
+            || database.is_following();
     }
     if view.node_fault(database, replica).is_none() || database.copies().count() > database.copies as usize {
         return false;

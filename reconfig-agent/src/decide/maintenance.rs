@@ -5,7 +5,7 @@ use super::loss::{is_down, lost};
 use super::order::barrier;
 use super::ownership::Ownership;
 use super::progress::{TermProgress, Trigger};
-use super::replay::ReplayFault;
+use super::repair_order::ReplicaFault;
 use super::view::{ClusterView, ReplicaHealth};
 use super::{eviction, membership, operations, ownership, placeholders, repair, sleep};
 use quorate_model::{
@@ -181,17 +181,21 @@ fn successor_by_reports(view: &ClusterView<'_>, database: &Database) -> Option<(
     // Beside the previous release, a primary cannot check its tunnels, so only its standbys can tell of a stall.
     let is_starved = |replica: &ReplicaId| {
         let run = view.report(*replica).map(|report| &report.run);
-        matches!(run, Some(RunState::Impaired(why)) if why == ReplayFault::NoStream.describe())
+        run.and_then(ReplicaFault::decode) == Some(ReplicaFault::NoStream)
     };
     let feeds_nobody = voters.iter().all(is_starved) && database.copies().filter(is_starved).count() > 1;
     if feeds_nobody && !view.map.supports(Feature::Verdicts) {
         let reason = format!("no secondary gets WAL from {primary}; another copy becomes the primary");
         return Some((*voters.first()?, reason));
     }
-    // As with a full disk. It stays and serves what it can, unless enough voters remain to commit without it.
-    let RunState::Impaired(why) = &view.report(*primary)?.run else { return None };
+    let report = view.report(*primary)?;
+    let RunState::Impaired(why) = &report.run else { return None };
+    // A switchover restarts a primary that refuses logins, which can then be its successor's voter. Any other impaired
+    // primary stays and serves what it can, unless enough voters remain to commit without it.
+    let can_vote_again = ReplicaFault::decode(&report.run) == Some(ReplicaFault::NoSessions)
+        && !eviction::is_unwritable(view, report.node);
     let ready = voters.iter().filter(|r| view.is_ready(database, **r)).count();
-    let to = view.successor(database).filter(|_| ready > *k as usize)?;
+    let to = view.successor(database).filter(|_| ready + usize::from(can_vote_again) > *k as usize)?;
     Some((to, format!("{primary} is impaired: {why}; another copy becomes the primary")))
 }
 

@@ -36,6 +36,7 @@ mod rewind;
 pub mod rollout;
 pub mod sleep;
 pub mod slots;
+pub(crate) mod spread;
 mod switchover;
 pub mod timers;
 mod urgency;

@@ -67,6 +67,10 @@ pub enum OrderAction {
     CheckTransactions { limit_ms: u64 },
     /// On the primary: like `RetireIfDrained`, but fails if it has been used since its offer to sleep.
     Sleep,
+    /// Like `CheckTransactions`, but also fails for state that a switchover would lose. Since 0.10, like those below.
+    CheckHarmless { limit_ms: u64 },
+    /// Like `RetireIfDrained`, but also fails for such state.
+    RetireIfHarmless { drain_ms: u64 },
 }
 
 /// This text is part of the protocol, and must not change.
@@ -82,10 +86,13 @@ impl OrderAction {
             OrderAction::Open => OrderKind::Open,
             OrderAction::Checkpoint => OrderKind::Checkpoint,
             OrderAction::PrepareSource => OrderKind::PrepareSource,
-            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } | OrderAction::Sleep => {
-                OrderKind::Retire
+            OrderAction::Retire { .. }
+            | OrderAction::RetireIfDrained { .. }
+            | OrderAction::RetireIfHarmless { .. }
+            | OrderAction::Sleep => OrderKind::Retire,
+            OrderAction::CheckTransactions { .. } | OrderAction::CheckHarmless { .. } => {
+                OrderKind::CheckTransactions
             }
-            OrderAction::CheckTransactions { .. } => OrderKind::CheckTransactions,
         }
     }
 }

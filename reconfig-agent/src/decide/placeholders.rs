@@ -3,7 +3,8 @@
 
 use super::decision::Decision;
 use super::loss::{
-    has_failed, is_abandoned, is_divergent, is_down, is_lost_for_good, lost, needs_replacement,
+    has_failed, is_abandoned, is_cut_from_primary, is_divergent, is_down, is_lost_for_good, lost,
+    needs_replacement,
 };
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
@@ -46,7 +47,9 @@ pub(super) fn restore_quorum(
         return (can_repair || voters.iter().all(|r| is_overdue(view, database, *r))).then(election);
     }
     let is_useless = |r: ReplicaId| {
-        is_away(view, database, r) || needs_replacement(view, database, r) || is_stuck(view, database, r)
+        !can_be_supplied(view, database, r)
+            || needs_replacement(view, database, r)
+            || is_stuck(view, database, r)
     };
     if !database.learners().all(is_useless) {
         return None;
@@ -57,9 +60,11 @@ pub(super) fn restore_quorum(
             .all(|r| is_away(view, database, *r) || is_overdue(view, database, *r))
             .then(election);
     }
-    let are_gone = voters.iter().all(|r| {
-        is_away(view, database, *r) && !view.is_cut_off(database, *r) && is_overdue(view, database, *r)
-    });
+    // A voter that is cut only from another node still acknowledges commits.
+    let is_out_of_reach = |r: ReplicaId| {
+        is_cut_from_primary(view, database, r) || is_away(view, database, r) && !view.is_cut_off(database, r)
+    };
+    let are_gone = voters.iter().all(|r| is_out_of_reach(*r) && is_overdue(view, database, *r));
     are_gone.then(|| allocation::allocate(view, database)).flatten()
 }
 
@@ -121,7 +126,7 @@ fn choose_repair(
     let floor = |r: ReplicaId| {
         let floor =
             rewind::floor_in(view, history.full, r).or_else(|| rewind::floor_in(view, history.lineage, r));
-        floor.filter(|_| is_supported)
+        floor.filter(|_| is_supported && !repair::lacks_rewind_source(view, database, progress, r))
     };
     // Only the intact WAL of a member can serve a later election.
     let value = |r: ReplicaId| {
@@ -154,7 +159,7 @@ fn choose_repair(
     }
     let restore = || repair::restore_replica(view, database, progress, replica, floor(replica));
     if floor(replica).is_some() {
-        // Without a third replica, a new one is needed anyway, or spares the only other WAL.
+        // With only two replicas, build on a free node first: a third is needed anyway, and the only other WAL is kept.
         let spared = (counts && others(database).count() == 1).then(allocate).flatten();
         return spared.or_else(restore);
     }
@@ -221,13 +226,13 @@ fn is_overdue(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -
 fn is_coming(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     let is_copying =
         view.report(replica).is_some_and(|x| matches!(x.run, RunState::Building | RunState::Rewinding));
-    !is_away(view, database, replica) && (is_copying || !is_overdue(view, database, replica))
+    can_be_supplied(view, database, replica) && (is_copying || !is_overdue(view, database, replica))
 }
 
 /// Whether a replica follows only after a rewind or a rebuild, and its node can do that.
 fn is_broken(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     (view.is_failed_or_divergent(replica) || is_stuck(view, database, replica))
-        && !is_away(view, database, replica)
+        && can_be_supplied(view, database, replica)
 }
 
 /// Whether a replica needs a rebuild and commits wait. One that only fails to replay still acknowledges them.
@@ -243,6 +248,11 @@ fn is_stuck(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> 
 fn is_away(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     let fault = database.node_of(replica).and_then(|node| view.verdicts.fault(node));
     is_down(view, database, replica) || fault.is_some_and(|fault| fault != NodeFault::Flapping)
+}
+
+/// Whether the primary's data can reach a replica. Only one end of a cut fails its verdict, and it may be the primary's.
+fn can_be_supplied(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    !is_away(view, database, replica) && !is_cut_from_primary(view, database, replica)
 }
 
 fn is_healthy(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {

@@ -2,7 +2,12 @@
 
 use super::order::{Fenced, OrderError, OrderKind, OrderReply, PromoteReply};
 use quorate_model::{Epoch, Lsn, NodeId, ReplicaId};
+use quorate_tasks::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// An order that clients wait for fails this often before its retries slow down.
+const PROMPT_TRIES: u32 = 20;
 
 /// The reason of the election that ends a sleep.
 pub const WAKE: &str = "it was asleep";
@@ -127,6 +132,19 @@ pub struct FailureCount {
     pub last: OrderError,
 }
 
+/// The pause after `count` failures in a row. It does not grow for a node that is out of reach and may return at any time.
+fn retry_delay_ms(kind: OrderKind, failure: &OrderError, count: u32, retry_ms: u64) -> u64 {
+    let (count, max_factor) = match (kind, failure) {
+        (OrderKind::PrepareSource, OrderError::Instance(_)) => (count, 32),
+        (OrderKind::Attach | OrderKind::Barrier | OrderKind::Open, OrderError::Instance(_)) => {
+            (count.saturating_sub(PROMPT_TRIES), 8)
+        }
+        _ => return retry_ms,
+    };
+    let first = Duration::from_millis(retry_ms);
+    Backoff::new(first, first * max_factor).delay_after(count).as_millis() as u64
+}
+
 impl TermProgress {
     pub fn new(term: Epoch) -> Self {
         TermProgress { term, ..TermProgress::default() }
@@ -167,8 +185,18 @@ impl TermProgress {
                 if matches!(failure, OrderError::Divergent { .. }) {
                     self.divergent.insert(replica);
                 }
+                // Only the instance's own errors count towards giving up a rewind.
+                if kind == OrderKind::PrepareSource
+                    && matches!(failure, OrderError::Instance(_))
+                    && self
+                        .failures
+                        .get(&(kind, replica))
+                        .is_some_and(|f| !matches!(f.last, OrderError::Instance(_)))
+                {
+                    self.failures.remove(&(kind, replica));
+                }
                 let count = self.failures_of(kind, replica) + 1;
-                let retry_at_ms = now_ms + retry_ms;
+                let retry_at_ms = now_ms + retry_delay_ms(kind, &failure, count, retry_ms);
                 self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
                 return;
             }
@@ -203,6 +231,12 @@ impl TermProgress {
         }
     }
 
+    /// A switchover must not go by what an earlier one has found.
+    pub fn forget_transaction_checks(&mut self) {
+        self.no_long_transaction_ms = None;
+        self.failures.retain(|(kind, _), _| *kind != OrderKind::CheckTransactions);
+    }
+
     pub fn is_wake(&self) -> bool {
         self.trigger.as_ref().is_some_and(Trigger::is_wake)
     }
@@ -215,6 +249,15 @@ impl TermProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lasting_errors_of_an_instance_slow_the_retries_down() {
+        let delays = |kind, failure: &OrderError| [1, 3, 100].map(|n| retry_delay_ms(kind, failure, n, 100));
+        let error = OrderError::Instance(String::new());
+        assert_eq!(delays(OrderKind::PrepareSource, &error), [100, 400, 3_200]);
+        assert_eq!(delays(OrderKind::Attach, &error), [100, 100, 800]);
+        assert_eq!(delays(OrderKind::Attach, &OrderError::Unreachable(String::new())), [100; 3]);
+    }
 
     #[test]
     fn the_texts_of_causes_are_frozen() {

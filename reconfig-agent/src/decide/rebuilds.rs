@@ -37,7 +37,9 @@ pub fn schedule<'d>(
         if is_blocked(database) && free_nodes::possible_node(view, database, &kept).is_none() {
             kept = database.primary_node().into_iter().collect();
         }
-        let rank = |node| free_nodes::failures_on(view, database, node);
+        // The layout counts a move as done, but its source holds a replica until then.
+        let is_free = |node| database.replicas_on(node).next().is_none();
+        let rank = |node| free_nodes::failures_on(view, database, node).filter(|_| is_free(node));
         let node = layout.place_rebuild(database.id, &kept, is_blocked(database), rank)?;
         Some((database, node, allocation::allocate_on(view, database, node)))
     };

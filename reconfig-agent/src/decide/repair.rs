@@ -7,6 +7,7 @@ use super::allocation::allocate;
 use super::decision::{Decision, EventDraft};
 use super::loss::is_down;
 use super::membership::change_voters;
+use super::order::{OrderError, OrderKind};
 use super::progress::TermProgress;
 use super::repair_order::is_path_sound;
 use super::rewind;
@@ -15,6 +16,9 @@ use quorate_model::{
     Database, DatabaseChange, EventKind, Feature, Phase, Position, ReplicaId, ReplicaState, RunState,
 };
 use std::collections::BTreeSet;
+
+/// The failures to prepare a rewind's source that lead to a rebuild. Two would be only a moment apart.
+const PREPARE_TRIES: u32 = 5;
 
 /// The repairs that follow those of a replica's own node, in every phase: a rewind if its WAL has a known fork below
 /// `floor`, and otherwise a rebuild in place. The phases differ only in which replica they can spare.
@@ -28,7 +32,7 @@ pub(super) fn restore_replica(
     if let Some(floor) = floor {
         return rewind::begin(view, database, progress, replica, floor);
     }
-    let (change, fate) = if must_keep_data(view, database, replica) {
+    let (change, fate) = if must_keep_data(view, database, progress, replica) {
         (DatabaseChange::MarkReplica { replica, state: ReplicaState::Quarantined }, "set aside")
     } else {
         (DatabaseChange::DropReplica { replica }, "dropped")
@@ -40,7 +44,12 @@ pub(super) fn restore_replica(
 }
 
 /// Whether a replica may hold the only other copy of an acknowledged commit (safety:repair-before-open).
-fn must_keep_data(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+fn must_keep_data(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    replica: ReplicaId,
+) -> bool {
     let Some((record, report)) = database.replicas.get(&replica).zip(view.report(replica)) else {
         return false;
     };
@@ -50,7 +59,7 @@ fn must_keep_data(view: &ClusterView<'_>, database: &Database, replica: ReplicaI
     if !database.members().contains(&replica) {
         // A node on which every new copy hangs keeps only the first.
         let mut neighbours = database.replicas.values().filter(|other| other.node == record.node);
-        return report.details.needs_rebuild
+        return (report.details.needs_rebuild || lacks_rewind_source(view, database, progress, replica))
             && neighbours.all(|other| other.state != ReplicaState::Quarantined);
     }
     match record.state {
@@ -76,9 +85,34 @@ pub(super) fn restore_learner(
         let floor = rewind::floor(view, database, learner);
         let keepers = database.current.voters.iter().filter(keeps_commits).count();
         let is_redundant = keepers >= database.current.k.max(1) as usize;
+        if is_redundant && lacks_rewind_source(view, database, progress, learner) {
+            return restore_replica(view, database, progress, learner, None);
+        }
         let is_due = floor.is_some() || is_redundant && wants_rebuild(view, database, learner);
         is_due.then(|| restore_replica(view, database, progress, learner, floor)).flatten()
     })
+}
+
+/// Whether a divergent replica is better rebuilt, because the primary keeps failing to prepare for its rewind. It is true
+/// only between a failure and the next retry, so that an old failure causes no rebuild.
+pub(super) fn lacks_rewind_source(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+    replica: ReplicaId,
+) -> bool {
+    let keeps_failing =
+        progress.failures.get(&(OrderKind::PrepareSource, database.current.primary)).is_some_and(|f| {
+            f.count >= PREPARE_TRIES
+                && matches!(f.last, OrderError::Instance(_))
+                && view.now_ms < f.retry_at_ms
+        });
+    // During a promotion, only its own node gives up the rewind of an incomplete replica: that node may begin to
+    // rewind at any time, and quarantine would erase the floor.
+    keeps_failing
+        && (database.phase == Phase::Stable || !database.is_barred(replica))
+        && view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
+        && would_copy_help(view, database, replica)
 }
 
 /// Whether the repairs of its own node have failed, and a new copy there could work.

@@ -5,7 +5,7 @@
 //! coordinator alone knows whether the data can be spared. The coordinator also rewinds, which helps only divergent WAL.
 
 use super::replay::ReplayFault;
-use quorate_model::{NodeFault, NodeId, NodeVerdicts};
+use quorate_model::{NodeFault, NodeId, NodeVerdicts, RunState};
 use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,6 +47,18 @@ impl ReplicaFault {
             Self::NoSessions => "it takes no new sessions",
             Self::NoAnswer => "it does not answer",
         }
+    }
+
+    /// Writes the reason of an impaired replica that knows more about its fault.
+    pub fn encode(self, detail: &str) -> String {
+        format!("{}: {detail}", self.describe())
+    }
+
+    /// Reads the fault of an impaired replica. The released format has only a text for it, so these texts are frozen.
+    pub fn decode(run: &RunState) -> Option<ReplicaFault> {
+        let RunState::Impaired(reason) = run else { return None };
+        let reported = [Self::NoStream, Self::NoFlush, Self::NoReplay, Self::NoSessions];
+        reported.into_iter().find(|fault| reason.starts_with(fault.describe()))
     }
 
     fn restart_wait(self) -> Duration {
@@ -249,6 +261,22 @@ mod tests {
 
     fn takes(step: RepairStep, fault: ReplicaFault, context: RepairContext) -> bool {
         course(fault, context, 3_600).iter().any(|(_, taken)| *taken == step)
+    }
+
+    #[test]
+    fn the_reported_reasons_are_frozen() {
+        let refusal = "it takes no new sessions: no file";
+        assert_eq!(NoSessions.encode("no file"), refusal);
+        for (reason, fault) in [
+            ("no log arrives from the primary", Some(NoStream)),
+            ("its walreceiver hangs", Some(NoFlush)),
+            ("its replay does not advance", Some(NoReplay)),
+            (refusal, Some(NoSessions)),
+            ("its replay is paused", None),
+        ] {
+            assert_eq!(ReplicaFault::decode(&RunState::Impaired(reason.to_owned())), fault);
+            assert_eq!(ReplicaFault::decode(&RunState::Stopped(reason.to_owned())), None);
+        }
     }
 
     #[test]

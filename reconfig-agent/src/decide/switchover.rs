@@ -17,6 +17,7 @@ const CHECK_LASTS_MS: u64 = 1_000;
 const CHECKPOINT_LASTS_MS: u64 = 3_000;
 /// A large database's checkpoint can outlast its order.
 const CHECKPOINT_TRIES: u32 = 3;
+const NOT_RETURNED: &str = "the return of the primary was skipped";
 
 fn failed(operation: &Operation, reason: impl Into<String>) -> Vec<Decision> {
     vec![end_operation(operation, OperationState::Failed(reason.into()), EventDraft::Nothing)]
@@ -64,6 +65,9 @@ pub(super) fn next_step(
             return Some(record_step(Some(operation), OperationStep::Recorded).into_iter().collect());
         }
         let because = match from == primary {
+            true if was_too_early && options.is_harmless => {
+                format!("{NOT_RETURNED}: a session had an open transaction, or state that cannot be restored")
+            }
             true if was_too_early => format!("the primary stayed: {STILL_OPEN}"),
             true => "the primary stayed: all other replicas were behind it".to_owned(),
             false => format!("{primary} became the primary: the target was behind it"),
@@ -114,9 +118,18 @@ pub(super) fn next_step(
         let refusal =
             progress.failures.get(&(OrderKind::CheckTransactions, primary)).map(|failure| &failure.last);
         if let (Some(refusal), false) = (refusal, is_patient) {
-            return Some(failed(operation, format!("it gave up: {refusal}; SHOW SESSIONS lists it")));
+            let because = match options.is_harmless {
+                true => format!("{NOT_RETURNED}: {refusal}"),
+                false => format!("it gave up: {refusal}; SHOW SESSIONS lists it"),
+            };
+            return Some(failed(operation, because));
         }
-        let check = OrderAction::CheckTransactions { limit_ms: view.timers.drain };
+        let limit_ms = view.timers.drain;
+        let check = if options.is_harmless {
+            OrderAction::CheckHarmless { limit_ms }
+        } else {
+            OrderAction::CheckTransactions { limit_ms }
+        };
         let waits = || {
             wait(operation, "waiting for long transactions to end".to_owned()).filter(|_| refusal.is_some())
         };

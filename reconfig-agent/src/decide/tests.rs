@@ -257,3 +257,15 @@ fn a_change_whose_voters_are_lost_is_abandoned() {
     assert!(!world.db().current.voters.contains(&lost));
     world.run_until("whole again", World::is_whole);
 }
+
+#[test]
+fn equal_candidates_of_a_lost_node_take_turns() {
+    let mut world = World::new(4);
+    world.run_until("the creation has ended", |w| w.db().operation.is_none());
+    world.lose_node(1);
+    let reports = world.reports();
+    let view = world.view(&reports);
+    let mut counts = spread::PrimaryCounts::new(|_: &Database| None);
+    let chosen = [(); 4].map(|()| world.db().node_of(counts.assign(&view, world.db()).unwrap()).unwrap().0);
+    assert_eq!(chosen, [2, 3, 2, 3]);
+}

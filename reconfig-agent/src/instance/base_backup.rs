@@ -32,11 +32,7 @@ impl Instance {
     /// to cancel and retry.
     pub async fn seed(&self, tunnel_dir: &Path, options: SeedOptions) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
-        if self.inner.process.borrow().is_live() {
-            return Err(InstanceError::AlreadyRunning);
-        }
-        process::stop(&self.inner, super::StopMode::Immediate, Duration::ZERO).await?;
-        let disk = self.inner.wipe().await?;
+        let disk = self.wipe_for_seed().await?;
         let user = self.inner.user.clone();
         let from = tunnel_dir.to_owned();
         blocking("checking the tunnel's directory", move || user.check_reaches(&from)).await?;
@@ -60,9 +56,17 @@ impl Instance {
         }
         let disk = self.inner.copy("pg_basebackup", command, disk, |_| ()).await?;
 
-        *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
-        self.inner.mark_complete("base backup", disk).await
+        self.inner.mark_complete("base backup", Some(disk)).await
+    }
+
+    pub(super) async fn wipe_for_seed(&self) -> Result<FileSystem, InstanceError> {
+        if self.inner.process.borrow().is_live() {
+            return Err(InstanceError::AlreadyRunning);
+        }
+        process::stop(&self.inner, super::StopMode::Immediate, Duration::ZERO).await?;
+        *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
+        self.inner.wipe().await
     }
 
     pub(super) fn base_backup(&self, tunnel_dir: &Path, rate: Option<u64>) -> tokio::process::Command {

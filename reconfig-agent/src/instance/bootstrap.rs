@@ -6,20 +6,21 @@
 use super::base_backup::SEED_DEADLINE;
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
+use super::first_data::{self, FIRST_EPOCH};
+use super::image::BLANK_DATABASE;
 use super::lifecycle::{START_DEADLINE, StartRole};
 use super::process;
 use super::restore::{self, RestoreSource};
 use super::session::{SqlPurpose, SqlSession};
 use super::settings::SUPERUSER;
 use super::write_watch::until_unwritten;
-use super::{Inner, Instance, StopMode, spawn, tool};
+use super::{Inner, Instance, StopMode, tool};
 use crate::tunnel::REWIND_USER;
 use quorate_model::Epoch;
 use quorate_model::configuration::{CLOSE_SETTINGS_VIEW, SENTINEL_SYNC_NAMES};
 use quorate_model::imports::SUBSCRIPTION;
 use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database, unlist};
 use quorate_sql::quote::{identifier, literal};
-use rustix::process::Signal;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,6 +74,11 @@ impl Bootstrap {
         self.template.is_some() || self.restore.is_some()
     }
 
+    fn fits_image(&self) -> bool {
+        let has_special_name = [SERVER_DATABASE, BLANK_DATABASE].contains(&self.database_name.as_str());
+        !self.is_copy() && self.options.is_empty() && self.epoch == FIRST_EPOCH && !has_special_name
+    }
+
     fn check(&self, maintenance_database: &str) -> Result<(), InstanceError> {
         let reserved_databases = [maintenance_database, "template0", "template1"];
         if reserved_databases.contains(&self.database_name.as_str()) {
@@ -102,12 +108,14 @@ impl Instance {
         if let Some(warning) = quorate_model::postgres::untested(self.inner.pg.version().major) {
             return Err(InstanceError::UntestedMajor(warning));
         }
+        let is_from_image = wanted.fits_image() && self.inner.create_from_image().await?;
         match (&wanted.restore, &wanted.template) {
             (Some(source), _) => self.inner.replay(source.copy.as_ref(), None).await?,
             (None, Some(sockets)) => {
                 let command = self.base_backup(sockets, None);
                 tool::run("pg_basebackup", command, SEED_DEADLINE, |_| self.inner.note_progress()).await?
             }
+            (None, None) if is_from_image => {}
             (None, None) => self.inner.initdb().await?,
         }
         if wanted.database_name == SERVER_DATABASE && wanted.restore.is_none() {
@@ -120,7 +128,9 @@ impl Instance {
             // A copy of a standby replays all WAL since that one's last restartpoint.
             let start = self.inner.wait_until_answering(START_DEADLINE);
             self.inner.while_working("starting the instance", IDLE_LIMIT, start).await?;
-            self.inner.while_working("making the database", IDLE_LIMIT, self.inner.fill(wanted)).await
+            self.inner
+                .while_working("making the database", IDLE_LIMIT, self.inner.fill(wanted, is_from_image))
+                .await
         };
         if let Err(error) = filled.await {
             // It must not pass for a primary that is ready.
@@ -133,7 +143,10 @@ impl Instance {
             });
         }
         self.set_sync_names(&wanted.sync_names).await?;
-        self.inner.mark_complete("bootstrap", disk).await
+        match is_from_image {
+            true => self.inner.mark_complete("image", None).await,
+            false => self.inner.mark_complete("bootstrap", Some(disk)).await,
+        }
     }
 }
 
@@ -150,6 +163,7 @@ impl Inner {
             files::remove_tree(&inner.paths.data)?;
             inner.paths.remove_wal_home()?;
             *inner.storage_failure.lock() = None;
+            *inner.image_origin.lock() = None;
             inner.paths.forget_faults()?;
             inner.paths.prepare(&inner.user)?;
             FileSystem::open(&inner.paths.data)
@@ -157,16 +171,18 @@ impl Inner {
         .await
     }
 
-    /// Flushes the data and writes the `complete` marker.
+    /// Writes the `complete` marker, after flushing the disk that has unflushed data.
     pub async fn mark_complete(
         self: &Arc<Self>,
         how: &'static str,
-        disk: FileSystem,
+        unflushed: Option<FileSystem>,
     ) -> Result<(), InstanceError> {
         let inner = self.clone();
         blocking("marking the data complete", move || {
-            disk.sync()?;
-            inner.sync_wal_disk()?;
+            if let Some(disk) = unflushed {
+                disk.sync()?;
+                inner.sync_wal_disk()?;
+            }
             let text = format!("{how} by PostgreSQL {}\n", inner.pg.version());
             files::replace(&inner.paths.complete, &text, Durability::Durable, None)
         })
@@ -174,13 +190,8 @@ impl Inner {
     }
 
     async fn initdb(&self) -> Result<(), InstanceError> {
-        let mut command = spawn::command(&self.pg.bin("initdb"), &self.user, Signal::KILL);
-        command
-            .arg("-D")
-            .arg(&self.paths.data)
-            .args(["-U", SUPERUSER, "-A", "trust", "--no-sync"])
-            .args(self.pg.version().initdb_arguments());
-        // Flushed once, with everything else, when the marker is set.
+        let command =
+            first_data::initdb(&self.pg.bin("initdb"), self.pg.version(), &self.user, &self.paths.data);
         tokio::select! {
             ended = tool::run("initdb", command, SEED_DEADLINE, |_| ()) => ended,
             () = until_unwritten(&self.paths.data, INITDB_DEADLINE, || self.note_progress()) => {
@@ -196,46 +207,22 @@ impl Inner {
 
     /// Before the first start, because the probe connects to it at once.
     async fn rename_maintenance_database(&self) -> Result<(), InstanceError> {
-        let mut command = spawn::command(Path::new("/bin/sh"), &self.user, Signal::KILL);
         let rename =
             format!("ALTER DATABASE postgres RENAME TO {}", maintenance_database(&self.paths.sockets));
-        let script = r#"echo "$2" | "$0" --single -F -c exit_on_error=on -D "$1" template1"#;
-        command.args(["-c", script]).arg(self.pg.bin("postgres")).arg(&self.paths.data).arg(rename);
+        let mut command =
+            first_data::single_user(&self.pg.bin("postgres"), &self.user, &self.paths.data, &[rename]);
+        command.arg("template1");
         let renaming = tool::run("postgres --single", command, START_DEADLINE, |_| ());
         self.while_working("postgres --single", INITDB_DEADLINE, renaming).await
     }
 
-    async fn fill(self: &Arc<Self>, wanted: &Bootstrap) -> Result<(), InstanceError> {
+    async fn fill(self: &Arc<Self>, wanted: &Bootstrap, is_from_image: bool) -> Result<(), InstanceError> {
         let session = SqlSession::open(&self.paths.sockets, SqlPurpose::Local).await?;
         let maintenance = maintenance_database(&self.paths.sockets);
-        let Epoch { data_loss, primary, config } = wanted.epoch;
-        let uuid = wanted.uuid;
-        let own_table = format!(
-            "BEGIN;
-             CREATE SCHEMA IF NOT EXISTS quorate;
-             DROP TABLE IF EXISTS quorate.epoch, quorate.reigns;
-             CREATE TABLE quorate.epoch (
-                 the_row bool PRIMARY KEY DEFAULT true CHECK (the_row),
-                 data_loss int8 NOT NULL,
-                 primary_epoch int8 NOT NULL,
-                 config int8 NOT NULL,
-                 uuid uuid NOT NULL
-             );
-             INSERT INTO quorate.epoch (data_loss, primary_epoch, config, uuid)
-                 VALUES ({data_loss}, {primary}, {config}, '{uuid}');
-             CREATE TABLE quorate.reigns (
-                 data_loss int8 NOT NULL,
-                 primary_epoch int8 NOT NULL,
-                 timeline int8 NOT NULL,
-                 -- Of a promotion: the first transaction id that the log before it does not know as ended; -1: not known.
-                 horizon int8,
-                 PRIMARY KEY (data_loss, primary_epoch)
-             );
-             INSERT INTO quorate.reigns SELECT {data_loss}, {primary}, timeline_id FROM pg_control_checkpoint();
-             REVOKE CONNECT ON DATABASE {maintenance}, template1 FROM PUBLIC;
-             COMMIT"
-        );
-        session.rows("making the daemon's table", &own_table).await?;
+        if !is_from_image {
+            let tables = first_data::daemon_tables(wanted.epoch, wanted.uuid, maintenance);
+            session.rows("making the daemon's table", &tables).await?;
+        }
         super::rewind::make_role(&session).await?;
         if wanted.is_copy() {
             // One of them may have the name that this database gets.
@@ -263,17 +250,26 @@ impl Inner {
         } else if wanted.template.is_some() {
             take_over_copy(&session, &self.paths.sockets, wanted).await?;
         } else {
-            self.create_tenant(&session, wanted).await?;
+            self.create_tenant(&session, wanted, is_from_image).await?;
         }
         if wanted.restore.is_none() && !wanted.is_drill {
             let inside =
                 SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
             inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
         }
+        if is_from_image {
+            // The image's checkpoint has the time of its build, and points back to WAL that no replica has.
+            session.rows("the first checkpoint", "CHECKPOINT").await?;
+        }
         self.admit_roles(&session).await
     }
 
-    async fn create_tenant(&self, session: &SqlSession, wanted: &Bootstrap) -> Result<(), InstanceError> {
+    async fn create_tenant(
+        &self,
+        session: &SqlSession,
+        wanted: &Bootstrap,
+        is_from_image: bool,
+    ) -> Result<(), InstanceError> {
         session.set_secret("quorate.verifier", &wanted.verifier).await?;
         let login = literal(&wanted.login);
         let attributes = self.pg.version().tenant_role_attributes();
@@ -296,6 +292,12 @@ impl Inner {
             session.rows("making the tenant's database", &sql).await
         };
         let created = match wanted.options.is_empty() {
+            _ if is_from_image => {
+                let rename = format!(
+                    "ALTER DATABASE {BLANK_DATABASE} RENAME TO {name}; ALTER DATABASE {name} OWNER TO {owner}"
+                );
+                session.rows("naming the tenant's database", &rename).await
+            }
             true => match create(&[("lc_ctype", DEFAULT_CTYPE.to_owned())]).await {
                 Err(error) if is_refusal(&error) => {
                     tracing::warn!(%error, "without the locale {DEFAULT_CTYPE}, the database knows only ASCII's letters");

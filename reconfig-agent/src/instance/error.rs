@@ -116,9 +116,15 @@ impl InstanceError {
         }
     }
 
-    /// Whether a healthy instance can return this error: too many connections (53300), session terminated (57P01).
+    /// Whether a healthy instance can return this error: too many connections (53300), session terminated (57P01), or
+    /// a lock table that its tenant has filled (53200).
     pub(super) fn is_busy(&self) -> bool {
-        matches!(self, InstanceError::Sql { sqlstate, .. } if matches!(sqlstate.as_str(), "53300" | "57P01"))
+        let InstanceError::Sql { sqlstate, .. } = self else { return false };
+        matches!(sqlstate.as_str(), "53300" | "57P01") || self.is_lock_table_full()
+    }
+
+    pub(super) fn is_lock_table_full(&self) -> bool {
+        matches!(self, InstanceError::Sql { message, .. } if message == quorate_model::SqlError::LOCK_TABLE_FULL_MESSAGE)
     }
 
     /// Refused because it starts or stops (57P03).

@@ -47,7 +47,7 @@ impl Instance {
         blocking(WHAT, move || inner.paths.take_over(&inner.user)).await?;
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
-        self.inner.mark_complete("base backup", disk).await
+        self.inner.mark_complete("base backup", Some(disk)).await
     }
 
     /// It has every commit that was acknowledged by this time of its primary's clock: those are in the WAL before any

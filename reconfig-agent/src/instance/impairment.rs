@@ -1,6 +1,7 @@
 //! Faults of an instance that still runs and answers queries.
 
 use super::{Instance, InstanceError};
+use crate::decide::repair_order::ReplicaFault;
 use crate::decide::replay::ReplaySample;
 use crate::tunnel::Downstream;
 use std::time::Duration;
@@ -36,7 +37,7 @@ impl Instance {
             return Some(format!("it cannot be started: {error}"));
         }
         if let Some(refusal) = &*self.inner.refusal.lock() {
-            return Some(format!("it takes no new sessions: {refusal}"));
+            return Some(ReplicaFault::NoSessions.encode(refusal));
         }
         if leads {
             return None;

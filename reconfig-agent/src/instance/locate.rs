@@ -5,6 +5,8 @@ use super::{collations, offers};
 use quorate_model::postgres::{TESTED_MAJORS, node_facts};
 use quorate_model::{Facts, needs};
 use std::cmp::Reverse;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -32,6 +34,19 @@ pub(super) struct Installation {
     /// `None` if their directory was not found.
     pub extensions: Option<PathBuf>,
     pub parameter_names: std::sync::OnceLock<std::collections::BTreeSet<String>>,
+}
+
+impl Installation {
+    /// Changes when a package replaces anything that initdb's result depends on. Blocking.
+    pub fn stamp(&self) -> u64 {
+        let programs = PROGRAMS.map(|program| self.bin.join(program));
+        let locales = ["/usr/lib/locale", "/usr/lib/locale/locale-archive"].map(PathBuf::from);
+        let mut hasher = DefaultHasher::new();
+        for path in programs.iter().chain(&self.libraries).chain(&locales) {
+            path.metadata().ok().map(|file| (file.ino(), file.mtime(), file.len())).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -43,9 +43,8 @@ impl Instance {
                 ..SlotSurvey::default()
             });
         }
-        let session = self.inner.sessions.quick(DEADLINE).await?;
         let mut survey = SlotSurvey { has_sql: true, ..SlotSurvey::default() };
-        for row in within(WHAT, DEADLINE, session.repeated(WHAT, ROWS)).await? {
+        for row in self.inner.sessions.repeated(WHAT, ROWS, DEADLINE).await? {
             (survey.is_logical, survey.started, survey.end) = (row.is_true(0)?, row.get(1)?, row.lsn(2)?);
             (survey.next_xid, survey.senders) = (row.get(3)?, row.get(5)?);
             survey.keep_bytes = row.maybe(4)?.unwrap_or(u64::MAX);
@@ -65,7 +64,6 @@ impl Instance {
                 survey.slots.insert(name.to_owned(), slot);
             }
         }
-        self.inner.sessions.keep(session);
         Ok(survey)
     }
 

@@ -28,9 +28,13 @@ mod commit;
 mod control;
 mod disk_space;
 mod error;
+pub(crate) mod file_errors;
 pub mod files;
+mod first_data;
 mod following;
 mod identify;
+mod idleness;
+mod image;
 mod impairment;
 mod lifecycle;
 mod limits;
@@ -57,6 +61,7 @@ mod scrub;
 mod segment_size;
 mod server_log;
 mod session;
+mod session_pool;
 mod settings;
 mod sleep;
 mod slots;
@@ -92,6 +97,7 @@ pub use bootstrap::Bootstrap;
 pub use disk_space::DiskSpace;
 pub use error::InstanceError;
 pub use following::RegionSeeder;
+pub use image::{ImageOrigin, ImageStore};
 pub use lifecycle::DROPPED_SUFFIX;
 pub use limits::InstanceLimits;
 pub use locate::{LocateError, Postgres, package_directories};
@@ -145,6 +151,7 @@ struct Inner {
     limits: InstanceLimits,
     tuning: Mutex<tuning::Tuning>,
     log_rules: Arc<server_log::LogRules>,
+    suspect_files: Arc<Mutex<file_errors::SuspectFiles>>,
     start_values: Mutex<capacity::StartValues>,
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
@@ -160,12 +167,17 @@ struct Inner {
     refusal: Mutex<Option<String>>,
     /// Since when logins fail. It outlives the postmaster, so that the interruption can be dated.
     refused_since: Mutex<Option<std::time::Instant>>,
+    /// The tenant's database refused the probe, or kept it waiting. This outlives the postmaster, since no client would tell a standby.
+    has_tenant_file_error: Mutex<bool>,
     /// Why the latest start did not get as far as PostgreSQL.
     launch_error: Mutex<Option<String>>,
     tunnel: OnceLock<Arc<StandbyStatus>>,
     wal_source: OnceLock<WalSource>,
     backlog: backlog::Backlog,
-    sessions: session::SqlSessionPool,
+    idleness: idleness::Idleness,
+    images: OnceLock<Arc<ImageStore>>,
+    image_origin: Mutex<Option<ImageOrigin>>,
+    sessions: session_pool::SqlSessionPool,
     /// See [`callers`].
     roles: Mutex<BTreeSet<String>>,
     listing_roles: tokio::sync::Mutex<()>,
@@ -199,9 +211,10 @@ impl Instance {
             user,
             database,
             replica,
-            sessions: session::SqlSessionPool::new(paths.sockets.clone()),
+            sessions: session_pool::SqlSessionPool::new(paths.sockets.clone()),
             tuning: Mutex::new(tuning::Tuning::load(&paths)),
             log_rules: Arc::default(),
+            suspect_files: Arc::default(),
             paths,
             limits,
             start_values: Mutex::default(),
@@ -213,10 +226,14 @@ impl Instance {
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),
             refused_since: Mutex::new(None),
+            has_tenant_file_error: Mutex::new(false),
             launch_error: Mutex::new(None),
             tunnel: OnceLock::new(),
             wal_source: OnceLock::new(),
             backlog: backlog::Backlog::default(),
+            idleness: idleness::Idleness::new(),
+            images: OnceLock::new(),
+            image_origin: Mutex::default(),
             roles: Mutex::default(),
             listing_roles: tokio::sync::Mutex::new(()),
             sync_names: Mutex::new(SENTINEL_SYNC_NAMES.to_owned()),

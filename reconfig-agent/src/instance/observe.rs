@@ -17,6 +17,7 @@ const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(3600);
 const SIZE_MAX_AGE: Duration = Duration::from_secs(5);
 /// While less than this much log was written, the size is measured rarely. Unlogged tables grow without any.
 const QUIET_LOG_BYTES: u64 = 256 << 10;
+/// Short enough that an instance is measured after its last use, before it is [idle](super::idleness).
 const QUIET_SIZE_MAX_AGE: Duration = Duration::from_secs(30);
 
 /// Approximate positions, for reports and lag. [`Instance::position`] gives the exact end of WAL.
@@ -209,7 +210,9 @@ impl Inner {
         let now = Instant::now();
         let fresh = size.asked.is_some_and(|(asked, at)| {
             let is_quiet = size.bytes > 0 && flushed.since(at) < QUIET_LOG_BYTES;
-            now.duration_since(asked) < if is_quiet { QUIET_SIZE_MAX_AGE } else { SIZE_MAX_AGE }
+            let is_unchanged = is_quiet && flushed == at && self.idleness.is_idle();
+            is_unchanged
+                || now.duration_since(asked) < if is_quiet { QUIET_SIZE_MAX_AGE } else { SIZE_MAX_AGE }
         });
         if !fresh {
             size.asked = Some((now, flushed));

@@ -1,8 +1,9 @@
 //! Launches, monitors and stops a postmaster. An exit is detected at once, a hang in about a second, and
-//! stalled WAL flushes in about three ([`super::stall`]).
+//! stalled WAL flushes in about three ([`super::stall`]). The last two take longer while the instance is [idle](super::idleness).
 
 mod renewal;
 mod startup_probe;
+mod tenant_probe;
 
 use super::error::InstanceError;
 use super::patience::Asked;
@@ -22,6 +23,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+use tenant_probe::{LoginObstacle, TenantProbe};
 use tokio::process::Child;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,6 +36,8 @@ const PROBE_RETRY: Duration = Duration::from_millis(20);
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
 /// How often the probe considers a new session ([`renewal`]).
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the probe of an idle instance logs in anew if it sees writes. Rare writes leave a standby idle.
+const IDLE_RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 /// Slow logins of clients make the probe log in at most this often.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 /// While most nodes are slow, an instance may fail its probes for this much longer.
@@ -79,9 +83,15 @@ pub struct ProbeExchange {
     pub flush_since: Option<Instant>,
     /// Since when the probe has tried to log in, over all its attempts.
     pub login_since: Option<Instant>,
+    /// Since when its login to the tenant's database has waited for something other than a lock.
+    pub tenant_login_since: Option<Instant>,
+    /// Since when that login has waited for a lock.
+    pub catalog_locked_since: Option<Instant>,
     /// Since when a client has got no backend. The probe's next login clears it.
     pub client_login_since: Option<Instant>,
     pub is_overloaded: bool,
+    /// The probe's last attempt failed on a full lock table.
+    pub is_lock_table_full: bool,
 }
 
 /// A child postmaster that has not been reaped. The pidfd protects against pid reuse.
@@ -145,6 +155,11 @@ impl Instance {
     pub fn accepts_sql(&self) -> bool {
         let is_running = matches!(*self.inner.process.borrow(), PostmasterState::Running { .. });
         is_running && !self.inner.without_sql.is_active() && self.inner.refusal.lock().is_none()
+    }
+
+    pub fn is_lock_table_full(&self) -> bool {
+        let postmaster = self.inner.postmaster.lock().clone();
+        postmaster.is_some_and(|postmaster| postmaster.probe.lock().is_lock_table_full)
     }
 }
 
@@ -236,19 +251,24 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
     let mut session = matches!(admitted, Some(Ok(()))).then_some(first);
     inner.process.send_replace(PostmasterState::Running { pid });
     inner.remember_parameters();
-    let mut answered = Instant::now();
+    let mut silent_since: Option<Instant> = None;
     let (mut looked, mut is_standby) = (Instant::now(), false);
     let mut login_probed = Instant::now();
     let mut renewal = SessionRenewal::new(pid);
     let mut stall = Stall::default();
+    let mut tenant = TenantProbe::default();
     let mut refused_since: Option<Instant> = None;
     loop {
         // PostgreSQL logs every refusal.
         let is_refusing = inner.refusal.lock().is_some();
         let interval = if is_standby { STANDBY_PROBE_INTERVAL } else { PROBE_INTERVAL };
-        tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { interval }).await;
+        inner.idleness.until_next_probe(if is_refusing { REFUSAL_LIMIT } else { interval }).await;
         let _run = begin_run();
-        if looked.elapsed() >= LOOK_INTERVAL {
+        let began = Instant::now();
+        if looked.elapsed() >= IDLE_RENEWAL_INTERVAL && inner.idleness.has_recent_write() {
+            looked = Instant::now();
+            session = None;
+        } else if looked.elapsed() >= LOOK_INTERVAL && !inner.idleness.is_idle() {
             looked = Instant::now();
             let log_bytes = std::fs::metadata(&inner.paths.log).ok().map(|log| log.len());
             if renewal.is_due(OutwardSigns { sleeps: orphan::is_asleep(pid), log_bytes }, is_standby) {
@@ -268,7 +288,10 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         if session.is_none() {
             let mut probe = postmaster.probe.lock();
             probe.login_since.get_or_insert_with(Instant::now);
-            client_wait = probe.client_login_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+            if let Some(since) = probe.client_login_since.take() {
+                client_wait = since.elapsed();
+                tenant.request_login();
+            }
         }
         let is_stopped = postmaster.is_stopped();
         let answer = match is_stopped {
@@ -278,18 +301,24 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         is_standby = matches!(answer, Some(Ok(None))) && session.is_some();
         if answer.is_none() {
             session = None;
-        } else {
-            postmaster.probe.lock().login_since = None;
+        } else if let Some(since) = postmaster.probe.lock().login_since.take() {
+            renewal.note_login(since.elapsed());
         }
         let (progress, refusal) = match &answer {
-            Some(Ok(progress)) => (*progress, None),
+            Some(Ok(progress)) => {
+                let refusal = tenant.refusal(inner).await;
+                // The agent judges a primary by the length of the wait.
+                let is_slow = || postmaster.probe.lock().is_overloaded || asked.is_ready_to_run();
+                let hang = is_standby.then(|| tenant.hang(inner.limits.patience, is_slow)).flatten();
+                (*progress, refusal.or(hang))
+            }
             Some(Err(refusal)) => (None, Some(refusal.clone())),
             None => (None, None),
         };
+        postmaster.probe.lock().tenant_login_since = tenant.waiting_since(LoginObstacle::Unknown);
+        postmaster.probe.lock().catalog_locked_since = tenant.waiting_since(LoginObstacle::CatalogLock);
         let is_refused = refusal.is_some() || postmaster.failure.get().is_some();
-        // A client that failed before the previous login of the probe had a reason of its own.
-        let first_refused = Instant::now() - client_wait.min(LOGIN_INTERVAL);
-        refused_since = refused_since.or(Some(first_refused)).filter(|_| is_refused);
+        refused_since = is_refused.then(|| first_refusal(refused_since, client_wait, Instant::now()));
         *inner.refused_since.lock() = refused_since;
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
         *inner.refusal.lock() = refusal.filter(|_| lasts);
@@ -306,12 +335,14 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
             None => !stall.is_known(),
         };
         let answers = answer.is_some() && writes;
-        if answers {
-            answered = Instant::now();
+        silent_since = (!answers).then(|| silent_since.unwrap_or(began));
+        if !answers || is_refused || flush_since.is_some() || tenant.is_waiting() {
+            inner.idleness.note_use();
         }
         let may_be_slow = !is_stopped && postmaster.probe.lock().is_overloaded;
         let allowance = if may_be_slow { OVERLOAD_PATIENCE } else { Duration::ZERO };
-        let is_excused = answered.elapsed() < inner.limits.patience + allowance;
+        let is_excused =
+            silent_since.is_some_and(|since| since.elapsed() < inner.limits.patience + allowance);
         let now = if answers || is_excused {
             PostmasterState::Running { pid }
         } else {
@@ -328,16 +359,23 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
     }
 }
 
+/// Returns when the refusals began. The probe may be refused before it hears of a client that was refused earlier.
+fn first_refusal(known: Option<Instant>, client_wait: Duration, now: Instant) -> Instant {
+    // A client that failed before the previous login of the probe had a reason of its own.
+    known.unwrap_or(now).min(now - client_wait.min(LOGIN_INTERVAL))
+}
+
 /// What fails is tried again at the probe's next look.
 async fn admit_new_roles(inner: Arc<Inner>) {
-    if inner.pg.version().maps_all_roles() || inner.refusal.lock().is_some() {
+    let is_under_way = inner.listing_roles.try_lock().is_err();
+    if inner.pg.version().maps_all_roles() || inner.refusal.lock().is_some() || is_under_way {
         return;
     }
-    if let Ok(session) = inner.sessions.quick(PROBE_DEADLINE).await
-        && let Ok(Ok(())) = tokio::time::timeout(PROBE_DEADLINE, inner.admit_roles(&session)).await
-    {
-        inner.sessions.keep(session);
-    }
+    let sessions = inner.sessions.clone();
+    let admit = sessions.run_periodic("listing the roles", PROBE_DEADLINE, move |session| {
+        Box::pin(async move { inner.admit_roles(session).await })
+    });
+    let _ = admit.await;
 }
 
 /// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
@@ -360,10 +398,13 @@ async fn answer(
             Ok(session) => session.repeated_row("probe", stall::PROBE).await.map(|row| (session, row)),
             Err(e) => Err(e),
         };
+        postmaster.probe.lock().is_lock_table_full =
+            outcome.as_ref().is_err_and(InstanceError::is_lock_table_full);
         match outcome {
             Ok((session, row)) => {
                 *kept = Some(session);
                 asked.set_backend(stall::backend_of(&row));
+                inner.idleness.note_snapshot(stall::snapshot_of(&row));
                 return Ok(LogProgress::read(&row));
             }
             Err(e) if e.is_busy() => return Ok(None),
@@ -484,5 +525,14 @@ mod tests {
             let end = end_of_log(log.path(), 0, limit).unwrap_or_default();
             assert_eq!(crate::instance::unusable::storage_failure(&end), None, "{end}");
         }
+    }
+
+    #[test]
+    fn refusals_date_from_the_first_client_even_if_the_probe_hears_of_it_late() {
+        let began = Instant::now();
+        let ms = Duration::from_millis;
+        assert_eq!(first_refusal(Some(began + ms(400)), ms(700), began + ms(700)), began);
+        assert_eq!(first_refusal(Some(began), ms(300), began + ms(2_000)), began);
+        assert_eq!(first_refusal(None, ms(5_000), began + LOGIN_INTERVAL), began);
     }
 }

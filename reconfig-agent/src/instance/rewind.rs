@@ -22,6 +22,7 @@ use quorate_model::Timeline;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::tenants::maintenance_database;
 use quorate_sql::quote::conninfo_value;
+use quorate_tasks::waiting;
 use rustix::process::Signal;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -78,7 +79,7 @@ impl Instance {
         let paths = self.inner.paths.clone();
         lock.blocking(WHAT, move || paths.discard_original()).await?;
         if is_reversible {
-            self.inner.keep_original(&lock).await?;
+            waiting("a copy of the data", Box::pin(self.inner.keep_original(&lock))).await?;
         }
         let (paths, rewinding) = (self.inner.paths.clone(), self.inner.paths.rewinding.clone());
         let disk = lock
@@ -96,13 +97,14 @@ impl Instance {
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
         let inner = self.inner.clone();
-        lock.blocking(WHAT, move || {
+        let flush = lock.blocking(WHAT, move || {
             // The rewind has undone any promotion.
             files::remove(&inner.paths.promoting)?;
             inner.sync_wal_disk()?;
             disk.sync()
-        })
-        .await
+        });
+        // A flush shows no progress, and the probes of the disk report one that hangs.
+        waiting("the disk", flush).await
     }
 
     /// Starts a rewound instance and marks it usable once it is consistent. The tunnel must be attached to
@@ -183,18 +185,25 @@ impl Inner {
 
 /// Creates the role for rewinds, with the privileges that pg_rewind documents. It has no password, so clients
 /// cannot log in with it; only the tunnel and the daemon reach the socket.
+///
+/// It avoids PL/pgSQL, whose library a running server may fail to load after its package is upgraded.
 pub async fn make_role(session: &SqlSession) -> Result<(), InstanceError> {
+    const MAKING: &str = "making the role of rewinds";
+    let find = format!("SELECT to_regrole('{REWIND_USER}') IS NOT NULL, quote_ident(current_database())");
+    let found = session.row(MAKING, &find).await?;
+    if found.is_true(0)? {
+        return Ok(());
+    }
+    let database: String = found.get(1)?;
+    // The statements of one query are one transaction, so the role never lacks its privileges.
     let make = format!(
-        "DO $do$ BEGIN
-             IF EXISTS (SELECT FROM pg_roles WHERE rolname = '{REWIND_USER}') THEN RETURN; END IF;
-             CREATE ROLE {REWIND_USER} LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS;
-             EXECUTE format('GRANT CONNECT ON DATABASE %I TO {REWIND_USER}', current_database());
-             GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
-                 pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean)
-                 TO {REWIND_USER};
-         END $do$"
+        "CREATE ROLE {REWIND_USER} LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS;
+         GRANT CONNECT ON DATABASE {database} TO {REWIND_USER};
+         GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
+             pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean)
+             TO {REWIND_USER}"
     );
-    session.rows("making the role of rewinds", &make).await.map(|_| ())
+    session.rows(MAKING, &make).await.map(|_| ())
 }
 
 /// Fails unless the source's last checkpoint is on its current timeline.

@@ -67,16 +67,21 @@ impl Instance {
     /// On a primary: whether the file belongs to a relation that is in the WAL. Its lock is awaited, so a truncation or a
     /// drop that a standby has already replayed is over here too.
     pub async fn is_in_use(&self, file: RelationFile) -> Result<bool, InstanceError> {
+        // Nothing changes a database that nobody can enter.
+        Ok(self.ask_if_in_use(file).await?.unwrap_or(true))
+    }
+
+    /// Returns `None` if the file's database allows no connections.
+    pub(super) async fn ask_if_in_use(&self, file: RelationFile) -> Result<Option<bool>, InstanceError> {
         let named = format!(
             "SELECT datname, datallowconn FROM pg_database WHERE oid = {0} OR {0} = 0 AND datname = current_database()",
             file.database
         );
         let Some(database) = self.inner.sessions.rows(WHAT, &named, QUICK).await?.pop() else {
-            return Ok(false);
+            return Ok(Some(false));
         };
-        // Nothing changes a database that nobody can enter.
         if !database.is_true(1)? {
-            return Ok(true);
+            return Ok(None);
         }
         let space = if file.database == 0 { GLOBAL_TABLESPACE } else { 0 };
         let of_file = format!(
@@ -94,11 +99,11 @@ impl Instance {
             Err(InstanceError::Sql { sqlstate, .. })
                 if sqlstate.starts_with("XX") || sqlstate.starts_with("58") =>
             {
-                Ok(true)
+                Ok(Some(true))
             }
             // A long lock. The next comparison looks again.
-            Err(InstanceError::Sql { .. } | InstanceError::Timeout { .. }) => Ok(false),
-            found => found,
+            Err(InstanceError::Sql { .. } | InstanceError::Timeout { .. }) => Ok(Some(false)),
+            found => found.map(Some),
         }
     }
 }

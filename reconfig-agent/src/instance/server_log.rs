@@ -4,9 +4,11 @@
 //! cut by another, and a tenant's text could then begin a line.
 
 use super::error::InstanceError;
+use super::file_errors::SuspectFiles;
 use super::files::blocking;
 use super::settings::SUPERUSER;
 use super::{Inner, log_filter};
+use quorate_pg_files::suspect_file::SuspectFile;
 use quorate_tasks::{NextRun, Task, TaskResult, report_success, waiting};
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType};
 use std::fs::{File, OpenOptions};
@@ -40,6 +42,7 @@ pub struct ServerLog {
     /// Its lock keeps the messages in order.
     file: parking_lot::Mutex<File>,
     rules: Arc<LogRules>,
+    suspect_files: Arc<parking_lot::Mutex<SuspectFiles>>,
     /// The file's length before this postmaster.
     pub from: u64,
 }
@@ -72,7 +75,13 @@ impl ServerLog {
             Ok::<_, io::Error>((UnixDatagram::from_std(ours.into())?, file.metadata()?.len()))
         };
         let (socket, from) = { connect }().map_err(InstanceError::file("opening", &inner.paths.log))?;
-        let log = Arc::new(ServerLog { socket, file: file.into(), rules: inner.log_rules.clone(), from });
+        let log = Arc::new(ServerLog {
+            socket,
+            file: file.into(),
+            rules: inner.log_rules.clone(),
+            suspect_files: inner.suspect_files.clone(),
+            from,
+        });
         Task::new("instance.write_log")
             .subject(inner.replica)
             .woken_by("output")
@@ -126,7 +135,11 @@ impl ServerLog {
             kept.clear();
             let keeps_errors =
                 by_parameter.load(Ordering::Relaxed) || inside_database.load(Ordering::Relaxed);
-            log_filter::filter(&String::from_utf8_lossy(&message), SUPERUSER, keeps_errors, &mut kept);
+            let text = String::from_utf8_lossy(&message);
+            log_filter::filter(&text, SUPERUSER, keeps_errors, &mut kept);
+            if let Some(suspect) = SuspectFile::named_in(&text) {
+                self.suspect_files.lock().add(suspect);
+            }
             // A full disk loses the message, as it would without the filter.
             let _ = file.write_all(kept.as_bytes());
         }

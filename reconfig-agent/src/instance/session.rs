@@ -10,7 +10,7 @@ use quorate_model::Lsn;
 use quorate_model::tenants::maintenance_database;
 use quorate_tasks::spawn_once;
 use quorate_transport::connect_unlinked;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -18,8 +18,6 @@ use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
 
 /// Quick statements end on the server too when their caller has given up.
 const STATEMENT_TIMEOUT_MS: u32 = 5_000;
-/// Connections kept for the next quick statement; more are opened and closed when several run at once.
-const KEPT_SESSIONS: usize = 2;
 const MAX_WARNINGS: usize = 1_000;
 const MAX_WARNING_CHARS: usize = 2_000;
 
@@ -74,7 +72,18 @@ impl SqlSession {
         sockets: &Path,
         purpose: SqlPurpose,
     ) -> Result<SqlSession, InstanceError> {
-        SqlSession::connect(SUPERUSER, database, "quorate", sockets, purpose).await
+        SqlSession::connect(SUPERUSER, database, "quorate", sockets, purpose.options()).await
+    }
+
+    /// Logs in to `database` and out again. No library or trigger runs, since it could raise any error.
+    pub(super) async fn check_login(
+        database: &str,
+        sockets: &Path,
+        has_login_triggers: bool,
+    ) -> Result<(), InstanceError> {
+        let no_triggers = if has_login_triggers { " -c event_triggers=off" } else { "" };
+        let options = SqlPurpose::Local.options() + " -c session_preload_libraries=" + no_triggers;
+        SqlSession::connect(SUPERUSER, database, "quorate", sockets, options).await.map(drop)
     }
 
     pub async fn open_as(
@@ -83,7 +92,8 @@ impl SqlSession {
         sockets: &Path,
         purpose: SqlPurpose,
     ) -> Result<SqlSession, InstanceError> {
-        SqlSession::connect(user, maintenance_database(sockets), application, sockets, purpose).await
+        SqlSession::connect(user, maintenance_database(sockets), application, sockets, purpose.options())
+            .await
     }
 
     fn connect<'a>(
@@ -91,7 +101,7 @@ impl SqlSession {
         database: &'a str,
         application: &'a str,
         sockets: &'a Path,
-        purpose: SqlPurpose,
+        options: String,
     ) -> BoxFuture<'a, Result<SqlSession, InstanceError>> {
         Box::pin(async move {
             const WHAT: &str = "connecting to the instance";
@@ -103,7 +113,7 @@ impl SqlSession {
                 .user(user)
                 .dbname(database)
                 .application_name(application)
-                .options(purpose.options() + no_triggers)
+                .options(options + no_triggers)
                 .connect_raw(stream, NoTls)
                 .await
                 .map_err(|e| InstanceError::sql(WHAT, &e))?;
@@ -227,106 +237,7 @@ impl SqlRow {
     }
 }
 
-/// Idle connections for short statements. When all are busy a new one is opened, so a slow statement cannot
-/// delay a fence.
-pub struct SqlSessionPool {
-    sockets: PathBuf,
-    idle: Mutex<Vec<SqlSession>>,
-    /// Unused sessions opened in advance, one per purpose.
-    ahead: Mutex<Vec<(SqlPurpose, SqlSession)>>,
-}
-
-impl SqlSessionPool {
-    pub fn new(sockets: PathBuf) -> SqlSessionPool {
-        SqlSessionPool { sockets, idle: Mutex::default(), ahead: Mutex::default() }
-    }
-
-    pub fn clear(&self) {
-        let dropped = (std::mem::take(&mut *self.idle.lock()), std::mem::take(&mut *self.ahead.lock()));
-        drop(dropped);
-    }
-
-    /// Opens a session that will be needed soon, while there is something else to wait for. A session that cannot be
-    /// opened now is opened when it is needed.
-    pub async fn open_ahead(&self, purpose: SqlPurpose) {
-        if self.ahead.lock().iter().any(|(known, _)| *known == purpose) {
-            return;
-        }
-        if let Ok(session) = SqlSession::open(&self.sockets, purpose).await {
-            self.ahead.lock().push((purpose, session));
-        }
-    }
-
-    fn opened_ahead(&self, purpose: SqlPurpose) -> Option<SqlSession> {
-        let mut ahead = self.ahead.lock();
-        let at = ahead.iter().position(|(known, _)| *known == purpose)?;
-        Some(ahead.swap_remove(at).1).filter(|session| !session.is_closed())
-    }
-
-    /// An unused session.
-    pub async fn fresh(&self, purpose: SqlPurpose, deadline: Duration) -> Result<SqlSession, InstanceError> {
-        if let Some(session) = self.opened_ahead(purpose) {
-            return Ok(session);
-        }
-        within("connecting to the instance", deadline, SqlSession::open(&self.sockets, purpose)).await
-    }
-
-    /// An idle or new connection. Return it with [`SqlSessionPool::keep`] after success.
-    pub async fn quick(&self, deadline: Duration) -> Result<SqlSession, InstanceError> {
-        loop {
-            let kept = self.idle.lock().pop();
-            match kept {
-                Some(session) if session.is_closed() => continue,
-                Some(session) => return Ok(session),
-                None => return self.fresh(SqlPurpose::Quick, deadline).await,
-            }
-        }
-    }
-
-    pub fn keep(&self, session: SqlSession) {
-        let mut idle = self.idle.lock();
-        if idle.len() < KEPT_SESSIONS && !session.is_closed() {
-            idle.push(session);
-        }
-    }
-
-    /// One quick statement on a kept connection.
-    pub async fn rows(
-        &self,
-        what: &'static str,
-        sql: &str,
-        deadline: Duration,
-    ) -> Result<Vec<SqlRow>, InstanceError> {
-        let session = self.quick(deadline).await?;
-        let rows = within(what, deadline, session.rows(what, sql)).await?;
-        self.keep(session);
-        Ok(rows)
-    }
-
-    pub async fn row(
-        &self,
-        what: &'static str,
-        sql: &str,
-        deadline: Duration,
-    ) -> Result<SqlRow, InstanceError> {
-        last_row(what, self.rows(what, sql, deadline).await?)
-    }
-
-    /// [`SqlSession::repeated_row`] on a kept connection.
-    pub async fn repeated_row(
-        &self,
-        what: &'static str,
-        sql: &'static str,
-        deadline: Duration,
-    ) -> Result<SqlRow, InstanceError> {
-        let session = self.quick(deadline).await?;
-        let row = within(what, deadline, session.repeated_row(what, sql)).await?;
-        self.keep(session);
-        Ok(row)
-    }
-}
-
-fn last_row(what: &'static str, mut rows: Vec<SqlRow>) -> Result<SqlRow, InstanceError> {
+pub fn last_row(what: &'static str, mut rows: Vec<SqlRow>) -> Result<SqlRow, InstanceError> {
     rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
 }
 

@@ -30,6 +30,11 @@ pub struct DiskUse {
     /// Pages go to the disk as they are written. The kernel would gather them for many seconds, and every commit on the
     /// disk would then wait behind them.
     pub writes_evenly: bool,
+    /// New WAL segments are not filled with zeros first. That halves their load on a slow disk, but makes small commits
+    /// slower.
+    pub has_sparse_wal: bool,
+    /// `autovacuum_vacuum_cost_delay`, if not PostgreSQL's default.
+    pub vacuum_delay_ms: Option<u64>,
 }
 
 /// What one instance's configuration depends on.
@@ -88,6 +93,12 @@ impl InstanceSettings<'_> {
         }
         if self.disk_use.writes_evenly {
             set("backend_flush_after", "256kB");
+        }
+        if self.disk_use.has_sparse_wal {
+            set("wal_init_zero", "off");
+        }
+        if let Some(delay) = self.disk_use.vacuum_delay_ms {
+            set("autovacuum_vacuum_cost_delay", &format!("{delay}ms"));
         }
 
         set("wal_level", "replica");

@@ -13,13 +13,17 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Works on any instance. A primary returns two LSNs, read without any lock that a writer could hold. The backend's pid
-/// comes last.
+/// and its snapshot follow.
 pub const PROBE: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_insert_lsn() END, \
-    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, pg_backend_pid()";
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, pg_backend_pid(), pg_current_snapshot()";
 
 /// From the row of [`PROBE`].
 pub fn backend_of(row: &SqlRow) -> Option<u32> {
     row.get(2).ok()
+}
+
+pub fn snapshot_of(row: &SqlRow) -> &str {
+    row.text(3).unwrap_or_default()
 }
 
 /// A flush position that stands still for so long, with something to flush, is suspect.
@@ -28,6 +32,8 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(800);
 const WRITE_DEADLINE: Duration = Duration::from_millis(2_000);
 /// The same behind another process, which has waited for the rest of both limits already.
 const LATE_WRITE_DEADLINE: Duration = Duration::from_millis(300);
+/// A wait is dated from the sample before, but that of an idle instance is older than any wait.
+const LONGEST_BACKDATING: Duration = Duration::from_secs(1);
 const WAITERS: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
     WHERE wait_event_type IN ('IO', 'LWLock') AND wait_event ~* '^wal(write|sync|init|insert|buf)')";
 const WAITERS_DEADLINE: Duration = Duration::from_millis(250);
@@ -65,7 +71,7 @@ impl Stall {
     /// Takes a sample. Returns since when a process has waited for the flush position to advance.
     pub async fn observe(&mut self, progress: LogProgress, session: &SqlSession) -> Option<Instant> {
         let now = Instant::now();
-        let previous = self.sampled_at.replace(now);
+        let previous = self.sampled_at.replace(now).map(|at| now - (now - at).min(LONGEST_BACKDATING));
         self.needs_commit = self.is_suspect(progress, now);
         let stands = self.still.is_some_and(|(_, since)| since < now);
         let waits = stands && has_waiters(session).await.unwrap_or(self.waiting_since.is_some());

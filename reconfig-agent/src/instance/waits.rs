@@ -16,7 +16,7 @@ pub struct InstanceWaits {
     pub flushed: Lsn,
     /// How long a process has waited for that end to advance.
     pub flush: Duration,
-    /// How long the daemon has tried to log in. No lock or limit of the tenant applies to that login.
+    /// How long the daemon has tried to log in. That login waits for no lock or limit of the tenant.
     pub backend: Duration,
 }
 
@@ -28,11 +28,19 @@ impl Instance {
     pub(crate) fn waits(&self) -> InstanceWaits {
         let Some(postmaster) = self.running_postmaster() else { return InstanceWaits::default() };
         let probe = postmaster.probe.lock();
+        let login_since = probe.login_since.into_iter().chain(probe.tenant_login_since).min();
         InstanceWaits {
             flushed: probe.flushed,
             flush: probe.flush_since.map_or(Duration::ZERO, |since| since.elapsed()),
-            backend: probe.login_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            backend: login_since.map_or(Duration::ZERO, |since| since.elapsed()),
         }
+    }
+
+    /// How long logins to the tenant's database have waited for a lock.
+    pub(crate) fn catalog_locked_for(&self) -> Duration {
+        let since =
+            self.running_postmaster().and_then(|postmaster| postmaster.probe.lock().catalog_locked_since);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// How long the latest postmaster has refused logins, including the daemon's.

@@ -217,6 +217,10 @@ impl RelayObserver for AckObserver {
         self.standby.is_some()
     }
 
+    fn confirms_copy_done(&self) -> bool {
+        self.standby.is_some()
+    }
+
     fn waits_until(&self) -> Option<Instant> {
         let standby = self.standby.as_ref().filter(|standby| self.streaming && standby.may_wait())?;
         self.batching.until(&standby.fastest, Instant::now())

@@ -27,6 +27,8 @@ pub const KEEPALIVE_REQUEST: [u8; 39] = {
     message
 };
 
+pub const COPY_DONE: [u8; 5] = [b'c', 0, 0, 0, 4];
+
 /// The header of an XLogData message.
 const WAL_HEADER_BYTES: usize = 25;
 
@@ -60,6 +62,8 @@ pub struct ReplicationParser {
     from_primary: Scanner,
     from_standby: Scanner,
     copy_both: bool,
+    /// The primary's latest message is a CopyDone.
+    is_copy_done: bool,
     /// WAL has arrived whose write report was not dropped yet.
     wal_unreported: bool,
     /// The end of the WAL received from the primary.
@@ -74,8 +78,9 @@ impl ReplicationParser {
         bytes: &[u8],
         mut saw: impl FnMut(ReplicationEvent),
     ) -> Result<(), Malformed> {
-        let ReplicationParser { copy_both, wal_unreported, shipped: end, .. } = self;
+        let ReplicationParser { copy_both, is_copy_done, wal_unreported, shipped: end, .. } = self;
         self.from_primary.feed(bytes, |head| {
+            *is_copy_done = head.kind == b'c';
             if head.kind == b'E' && is_wal_gone(head.body, *copy_both) {
                 saw(ReplicationEvent::WalGone);
             }
@@ -116,6 +121,11 @@ impl ReplicationParser {
     /// Whether the tunnel may insert a message to the primary here.
     pub fn is_between_messages_of_standby(&self) -> bool {
         self.from_standby.at_boundary()
+    }
+
+    /// Whether the primary has ended its side of a stream, and the tunnel may insert the reply here.
+    pub fn awaits_copy_done(&self) -> bool {
+        self.is_copy_done && self.is_between_messages_of_standby()
     }
 
     /// Classifies the standby's next bytes, if they are exactly one report that requests no reply.

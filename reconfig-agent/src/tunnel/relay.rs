@@ -7,7 +7,7 @@
 
 use super::apply_delay::ApplyReportDelay;
 use super::half_duplex::{ForwardMode, HalfDuplex, PumpError, PumpStep};
-use super::parser::{KEEPALIVE_REQUEST, ReplicationEvent, ReplicationParser, ReportKind};
+use super::parser::{COPY_DONE, KEEPALIVE_REQUEST, ReplicationEvent, ReplicationParser, ReportKind};
 use super::telemetry::TunnelTraffic;
 use quorate_pg_wire::Malformed;
 use quorate_transport::{LocalStream, PeerStream};
@@ -29,6 +29,11 @@ pub trait RelayObserver: Send + Unpin {
     fn on_event(&mut self, event: ReplicationEvent);
     /// Whether the primary is asked for a keepalive when a stream begins.
     fn asks_for_keepalive(&self) -> bool {
+        false
+    }
+    /// Whether the relay confirms the end of a timeline for the standby. A walsender spins until it gets that CopyDone,
+    /// and ignores the standby's own, which comes after the standby has written all its WAL.
+    fn confirms_copy_done(&self) -> bool {
         false
     }
     /// Whether to drop write-only reports and delay apply-only reports.
@@ -196,7 +201,7 @@ where
         let waits = self.reads_paused(cx);
         let ReplicationRelay { standby, primary, observer, parser: tap, applied, down, up, traffic, .. } =
             self;
-        let (mut began, mut all_flushed) = (false, false);
+        let (mut began, mut ended, mut all_flushed) = (false, false, false);
         let (mut downward, mut upward) = (PumpStep::default(), PumpStep::default());
         if waits {
             primary.mute();
@@ -204,6 +209,7 @@ where
             downward = down.step(cx, primary, standby, |bytes| {
                 tap.parse_primary(bytes, |event| {
                     began |= event == ReplicationEvent::CopyBothBegan;
+                    ended |= event == ReplicationEvent::CopyBothEnded;
                     observer.on_event(event);
                 })?;
                 Ok(if observer.holds_until().is_some() { ForwardMode::Hold } else { ForwardMode::Forward })
@@ -217,6 +223,9 @@ where
         }
         if began && observer.asks_for_keepalive() && tap.is_between_messages_of_standby() {
             up.inject(&KEEPALIVE_REQUEST);
+        }
+        if ended && observer.confirms_copy_done() && tap.awaits_copy_done() {
+            up.inject(&COPY_DONE);
         }
         if !applied.reads_paused() {
             upward = up.step(cx, standby, primary, |bytes| {

@@ -100,9 +100,6 @@ impl<'a> TestRunner<'a> {
     /// An error if a job has failed.
     pub fn report(self) -> anyhow::Result<()> {
         let mut results = self.results.into_inner();
-        for result in results.iter().filter(|result| result.counts.failed > 0 || results.len() == 1) {
-            println!("\n== {}\n{}", result.name, result.output);
-        }
         for result in &results {
             let is_notable = |line: &&str| line.contains(LEFT_OUT) || line.contains("not checked");
             for line in result.output.lines().filter(is_notable) {
@@ -128,6 +125,10 @@ impl<'a> TestRunner<'a> {
                     job_table::PATH
                 );
             }
+        }
+        // Failures come last, because a CI system may keep only the end of the output.
+        for result in results.iter().filter(|result| result.counts.failed > 0 || results.len() == 1) {
+            println!("\n== {}\n{}", result.name, result.output.trim_end());
         }
         let sum = |of: fn(&JobResult) -> u32| results.iter().map(of).sum::<u32>();
         println!(

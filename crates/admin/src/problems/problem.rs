@@ -74,6 +74,24 @@ impl Problem {
         Problem { subject, state: kind.spec().state, kind, awaits_majority: false }
     }
 
+    /// The audit trail's error arrives as text. Error 24 is EMFILE, which concerns the whole daemon.
+    pub(crate) fn of_audit(node: String, error: String) -> Problem {
+        let kind = if error.contains("(os error 24)") {
+            ProblemKind::DescriptorsExhausted
+        } else {
+            ProblemKind::AuditFailing { error }
+        };
+        Problem::new(ProblemSubject::Node(node), kind)
+    }
+
+    /// A daemon without descriptors looks to the others as if its network were faulty.
+    pub(crate) fn is_symptom_of(&self, causes: &[Problem]) -> bool {
+        matches!(self.kind, ProblemKind::NodeLinkFaulty { .. })
+            && causes
+                .iter()
+                .any(|cause| cause.subject == self.subject && cause.kind == ProblemKind::DescriptorsExhausted)
+    }
+
     /// Withholds advice that a cluster without a majority would refuse. A machine can still be repaired.
     pub(crate) fn note_missing_majority(&mut self) {
         let is_of_membership = matches!(
@@ -149,5 +167,17 @@ mod tests {
         assert_eq!(problem.code(), "base_backup_failed");
         assert_eq!(problem.message(), "The last base backup failed at noon.");
         assert_eq!(problem.next_step(), "Remove the cause, and run BACKUP DATABASE acme.\"My; shop\".");
+    }
+
+    #[test]
+    fn exhausted_descriptors_explain_only_their_own_nodes_links() {
+        let kind = ProblemKind::NodeLinkFaulty { symptom: String::new(), suspects: "cable" };
+        let link = Problem::new(ProblemSubject::Node("n3".to_owned()), kind);
+        let explains = |node: &str, error: &str| {
+            link.is_symptom_of(&[Problem::of_audit(node.to_owned(), error.to_owned())])
+        };
+        assert!(explains("n3", "Too many open files (os error 24)"));
+        assert!(!explains("n2", "Too many open files (os error 24)"));
+        assert!(!explains("n3", "Input/output error (os error 5)"));
     }
 }

@@ -90,7 +90,7 @@ problems! {
         "The node's network is faulty: {symptom}.",
         "Check its {suspects}. Then run `quorate doctor`.";
     LinkSuspect { peer: String } = "link_suspect", Degraded, "link suspect",
-        "The heartbeats of {peer} reach another node, but not {name}.",
+        "The heartbeats or answers of {peer} reach another node, but not {name}.",
         "Check the path between the two with `quorate doctor`.";
     LinkBroken { peer: String } = "link_broken", Degraded, "standing back",
         "The link between {name} and {peer} is broken. Both machines work, and {name} gives up its votes and primaries.",
@@ -110,9 +110,12 @@ problems! {
     DiskFull { directory: String, free: String, total: String } = "disk_full", Degraded, "short of disk",
         "The disk of {directory} is full: {free} of {total} are free.",
         "Make room there. Replicas that wait for space then go on by themselves.";
-    DiskFailing { directory: String, error: String } = "disk_failing", Degraded, "short of disk",
+    DiskFailing { directory: String, error: String } = "disk_failing", Degraded, "faulty",
         "The disk of {directory} fails: {error}.",
         "Look at the machine's kernel log, and replace the disk if it is broken.";
+    DescriptorsExhausted = "descriptors_exhausted", Degraded, "out of descriptors",
+        "The node's daemon has too many open files, so it cannot open files or connections.",
+        "Raise its limit of open files (LimitNOFILE in systemd), and restart it.";
     NodeBusy { reason: String } = "node_busy", Degraded, "busy",
         "The node is overloaded: {reason}.",
         "See who is throttled with `SHOW THROTTLE`. Then run `quorate rebalance`, or add a node.";
@@ -138,10 +141,16 @@ problems! {
     // Machines. Only `CHECK CLUSTER` finds these, and it shows no state.
     NodeNotExamined { detail: String } = "node_not_examined", Degraded, "",
         "The node was not examined: {detail}.",
-        "Start it. The other checks leave it out.";
+        "Start its daemon, or check its network if it runs. The other checks leave it out.";
+    NodeOutOfReach { detail: String } = "node_out_of_reach", Degraded, "",
+        "The node was not examined: {detail}.",
+        "Check its load and the network between the two, and run `quorate doctor` on another node.";
+    LinksUnchecked { detail: String } = "links_unchecked", Note, "",
+        "The check is incomplete: {detail}.",
+        "Repair what the other checks report, and run `quorate doctor` again.";
     TcpBlocked { detail: String } = "tcp_blocked", Degraded, "",
         "The node's peer port fails over TCP: {detail}.",
-        "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
+        "Open the peer port between all nodes, in both directions, for TCP and for UDP. If it is open, check the link's bandwidth and packet loss.";
     UdpBlocked { detail: String } = "udp_blocked", Degraded, "",
         "The node's peer port fails over UDP: {detail}.",
         "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
@@ -230,12 +239,21 @@ problems! {
     CommitsWaiting { seconds: u64, node: String } = "commits_waiting", Critical, "stalled",
         "Commits have waited for {seconds} s, because no quorum has the WAL of the primary on {node}.",
         "The primary reconnects, and then moves if that can help. If this lasts, run `quorate doctor` and `EXPLAIN FAILOVER {target}`.";
+    CommitsSlow { node: String } = "commits_slow", Degraded, "slow",
+        "Commits at the primary on {node} keep waiting for a disk or the network.",
+        "If this lasts, check the disks and links with `quorate doctor`.";
     LoginsRefused { node: String, reason: String } = "logins_refused", Critical, "stalled",
         "PostgreSQL on {node} is the primary, and {reason}.",
         "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
     LoginsWaiting { seconds: u64, node: String } = "logins_waiting", Critical, "stalled",
         "New sessions have waited or failed for {seconds} s, because PostgreSQL on {node} starts no backend.",
         "The primary moves if that can help. If this lasts, read `SHOW LOG OF {target}`.";
+    LockTableFull = "lock_table_full", Critical, "stalled",
+        "New sessions are refused, because the open ones have filled the lock table.",
+        "Let the sessions release their locks. `SHOW SESSIONS OF {target}` lists them, and `KILL SESSIONS OF {target}` ends them all. If the application needs them, raise max_locks_per_transaction.";
+    CatalogLocked { seconds: u64 } = "catalog_locked", Critical, "stalled",
+        "New sessions have waited for {seconds} s, because a transaction has locked a system catalog.",
+        "Wait for that transaction, or end it. `SHOW SESSIONS OF {target}` lists the sessions, and `KILL SESSIONS OF {target}` ends them all.";
     ReadOnly { missing: String } = "read_only", Critical, "read-only",
         "The database is read-only until it has a secondary. It waits for {missing}.",
         "Bring one of its nodes back, or add a node.";
@@ -246,7 +264,7 @@ problems! {
         "Run `quorate status` on another node.";
     CopiesMissing { missing: String } = "copies_missing", Degraded, "open",
         "The database lacks a copy, and waits for {missing}.",
-        "If a node is down, bring it back. Otherwise the copy restarts by itself, or is rebuilt if a node has room.";
+        "If a node is down or faulty, repair it. Otherwise the copy restarts by itself, or is rebuilt if a node has room.";
     FollowerCopiesMissing { missing: String } = "follower_copies_missing", Degraded, "following",
         "The database follows another region with too few copies. It waits for {missing}.",
         "Bring its nodes back: a failover to this region needs these copies.";

@@ -151,7 +151,12 @@ pub fn check_combinable(scope: SettingScope, changes: &SettingChanges) -> Result
 
 pub fn check_features(map: &PartitionMap, changes: &SettingChanges) -> Result<(), SqlError> {
     let mut assigned = changes.iter().filter(|(_, value)| value.is_some());
-    assigned.try_for_each(|(setting, _)| map.require(setting.feature, setting.name))
+    assigned.try_for_each(|(setting, value)| match value.as_deref() {
+        Some("primaries") if **setting == BALANCE => {
+            map.require(Some(quorate_model::Feature::Density), "balance = 'primaries'")
+        }
+        _ => map.require(setting.feature, setting.name),
+    })
 }
 
 /// Settings and parameters, under the names by which they are stored.

@@ -1,9 +1,12 @@
 //! `CHECK CLUSTER`: has every node examine its machine and its ways to the others.
 
 use super::StatementSpec;
-use super::show_status::{cluster_subject, database_faults};
+use super::show_status::{audit_problems, cluster_subject, database_faults};
 use super::show_tasks::{ask_nodes, task_problems};
-use crate::checks::{DoctorCheck, DoctorFinding, MAX_FINDINGS, NodeFindings, evaluate_nodes, full_packets};
+use crate::checks::{
+    DoctorCheck, DoctorFinding, MAX_FINDINGS, NodeFindings, evaluate_nodes, full_packets, note_unchecked,
+    reconcile,
+};
 use crate::fleet::{inspect_node, inspect_nodes};
 use crate::inspection::{ExamineNode, InspectArrivals, InspectLinks, InspectVitals};
 use crate::permission::Permission;
@@ -11,9 +14,10 @@ use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use crate::survey::of_missing_backups;
+use crate::survey::{of_disk, of_missing_backups};
 use crate::verdicts::fault_problem;
 use quorate_model::{Feature, NodeId, SqlError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -28,7 +32,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COLUMNS: &[Column] = &[
     text(
         "check",
-        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, packets, verdicts, map, databases, backups or tasks.",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, packets, disks, verdicts, map, databases, backups or tasks.",
     ),
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),
@@ -64,16 +68,18 @@ impl AdminStatement for CheckCluster {
                 None
             }
         };
-        let (vitals, probed, examinations, throttles, faults, task_reports) = tokio::join!(
+        let (vitals, probed, examinations, throttles, faults, task_reports, disks, mut of_descriptors) = tokio::join!(
             futures::future::join_all(map.nodes.keys().copied().map(timed)),
             probing,
             inspect_nodes(context, ExamineNode { round }),
             context.throttles(false),
             database_faults(session),
-            ask_nodes(context, true)
+            ask_nodes(context, true),
+            context.disks(),
+            audit_problems(context, &map)
         );
         let arrivals = inspect_nodes(context, InspectArrivals { round }).await;
-        let found = NodeFindings {
+        let mut found = NodeFindings {
             vitals: vitals.into_iter().flatten().collect(),
             examinations,
             arrivals,
@@ -91,14 +97,29 @@ impl AdminStatement for CheckCluster {
             }
         }
         let of_tasks = task_problems(context, &map, task_reports, &silent).await;
+        of_descriptors.retain(|problem| problem.kind == ProblemKind::DescriptorsExhausted);
+        let subject = |node: &NodeId| ProblemSubject::Node(map.name_of(*node));
+        let mut exhausted = BTreeSet::from_iter(map.nodes.keys().copied());
+        exhausted.retain(|node| of_descriptors.iter().any(|problem| problem.subject == subject(node)));
+        let has_probes = probed.is_some();
+        let mut probed = probed.unwrap_or_default();
+        reconcile(&mut found, &mut probed, &exhausted);
         let mut checks = evaluate_nodes(&map, &cluster_subject(context), &found);
-        checks.extend(probed.map(|probed| full_packets(&map, &probed)));
+        checks.extend(has_probes.then(|| full_packets(&map, &probed)));
+        note_unchecked(&map, &mut checks, &(&found.out_of_reach | &exhausted));
         let mut rows = Vec::from_iter(checks.iter().flat_map(|check| check_rows(check, None)));
         let of_map = faults.as_ref().err().cloned();
         let of_backups = of_missing_backups(&map).map(|kind| Problem::new(cluster_subject(context), kind));
-        let verdicts = context.verdicts();
-        let of_verdicts =
+        let verdicts = crate::fleet::cluster_verdicts(context).await;
+        let mut of_verdicts =
             Vec::from_iter(verdicts.faults.iter().map(|(node, fault)| fault_problem(&map, *node, *fault)));
+        of_verdicts.retain(|problem| !problem.is_symptom_of(&of_descriptors));
+        of_verdicts.extend(of_descriptors);
+        let mut of_disks = Vec::new();
+        for (node, reports) in &disks {
+            of_disks.extend(reports.iter().filter_map(of_disk).map(|kind| Problem::new(subject(node), kind)));
+        }
+        rows.extend(problem_rows("disks", "no known fault", &of_disks));
         rows.extend(problem_rows("verdicts", "no node is faulty", &of_verdicts));
         rows.extend(problem_rows("map", "a majority confirms it", of_map.as_slice()));
         rows.extend(problem_rows("databases", "no known fault", &faults.unwrap_or_default()));
@@ -147,7 +168,9 @@ fn check_rows(check: &DoctorCheck, hint_for_rest: Option<&str>) -> Vec<ResultRow
             problem.message().into(),
         ]);
     }
-    if let Some(worst) = rest.iter().max_by_key(|finding| finding.problem.severity()) {
+    if let Some(worst) =
+        rest.iter().max_by_key(|finding| (finding.problem.severity(), finding.result() == "failed"))
+    {
         let hint = hint_for_rest.map_or_else(|| worst.problem.next_step(), str::to_owned);
         rows.push(summary(worst.result(), &format!("and {} more", rest.len()), Some(hint)));
     }
@@ -158,6 +181,22 @@ fn check_rows(check: &DoctorCheck, hint_for_rest: Option<&str>) -> Vec<ResultRow
 mod tests {
     use super::*;
     use crate::result::ResultValue;
+
+    #[test]
+    fn a_nearly_full_disk_only_warns_and_hides_no_failure() {
+        let problem = |kind| Problem::new(ProblemSubject::Node("n1".to_owned()), kind);
+        let kind = ProblemKind::DiskNearlyFull {
+            directory: String::new(),
+            free: String::new(),
+            total: String::new(),
+        };
+        let mut problems = vec![problem(kind); MAX_FINDINGS + 2];
+        problems[MAX_FINDINGS] =
+            problem(ProblemKind::DiskFailing { directory: String::new(), error: String::new() });
+        let rows = problem_rows("disks", "", &problems);
+        assert_eq!(rows[0][1], ResultValue::from("warning"));
+        assert_eq!(rows[MAX_FINDINGS][1], ResultValue::from("failed"));
+    }
 
     #[test]
     fn many_warnings_fail_no_check_and_every_row_has_all_columns() {

@@ -6,7 +6,7 @@ use crate::language::setting::{SettingChanges, read_changes};
 use crate::permission::Permission;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_fleet::{Placement, SpecialNeeds};
+use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::objective::as_facts;
 use quorate_model::parameters::ParameterChanges;
 use quorate_model::settings::SettingScope;
@@ -53,13 +53,17 @@ impl AdminStatement for CreateDatabase {
         super::parameters::check(session, SettingScope::Database, &self.parameters, &Default::default())
             .await?;
         check_features(&map, &self.settings)?;
+        let seen = crate::fleet::observe(session.context.as_ref(), &map).await;
+        let turn = session.context.placement_turn().await;
+        let map = session.context.map();
         let placed = if lookup::is_repeated(&map, self.key.as_ref()) {
             Placement::default()
         } else {
             lookup::server(&map, &self.name.server)?;
             let special = SpecialNeeds { major: self.major, ..SpecialNeeds::default() };
-            session.layout(&map).await.place_database(&self.name, &values, &special)?
+            Layout::of(&map, &seen).place_database(&self.name, &values, &special)?
         };
+        placed.check_queue(&map)?;
         if let Some(warning) = placed.lack_of_copies() {
             session.send_notice(warning).await;
         }
@@ -74,6 +78,8 @@ impl AdminStatement for CreateDatabase {
             false => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
         };
         let applied = session.propose_once(self.key.as_ref(), command).await?;
+        session.catch_up().await;
+        drop(turn);
         let map = session.context.map();
         objective::warn_of_gaps(
             session,

@@ -74,7 +74,8 @@ impl MoveReplica {
             return Err(SqlError::wrong_state(format!("node \"{name}\" is not alive"))
                 .hint("SHOW NODES shows which nodes are."));
         }
-        require_sound(map, &session.context.verdicts(), to)?;
+        let verdicts = crate::fleet::cluster_verdicts(session.context.as_ref()).await;
+        require_sound(map, &verdicts, to)?;
         let Some((objection, why)) = session.layout(map).await.move_objection(database, from, to) else {
             return Ok(());
         };

@@ -118,7 +118,7 @@ async fn warn_of_silent(session: &StatementContext, map: &PartitionMap, nodes: V
     if !nodes.is_empty() {
         let names = Vec::from_iter(nodes.into_iter().map(|node| map.name_of(node))).join(", ");
         session
-            .warn(format!("sessions of {names} are left out: no answer in time; repeat the statement"))
+            .warn(format!("sessions of {names} may be missing: the node or one of its primaries did not answer; SHOW STATUS tells why"))
             .await;
     }
 }

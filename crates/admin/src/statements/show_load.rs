@@ -37,7 +37,7 @@ const LOAD_COLUMNS: &[Column] = &[
     int("secondaries", "Voting secondaries on the node."),
     int("cpu_percent", "Of all its processors. This and the next three are NULL if it does not answer."),
     int("memory_percent", "What is not available to new programs."),
-    int("disk_percent", "Of the replicas' disk, as `df` counts."),
+    int("disk_percent", "Of the replicas' disk, as `df` counts. NULL while that disk fails."),
     int("uptime_s", "Since its daemon started."),
 ];
 

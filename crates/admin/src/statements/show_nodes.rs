@@ -7,7 +7,7 @@ use crate::isolation;
 use crate::removal::progress;
 use crate::result::{Column, ResultRow, int, text};
 use crate::statement::StatementContext;
-use crate::verdicts::{broken_links, verdict_name};
+use crate::verdicts::{broken_links, known_verdict};
 use quorate_fleet::Layout;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
@@ -64,7 +64,7 @@ const COLUMNS: &[Column] = &[
     text("client", "The address of its client port."),
     text(
         "verdict",
-        "ok, or why it may not lead, vote or hold primaries: inbound, outbound, cut, disk, stale map or flapping.",
+        "ok, or why it may not lead, vote or hold primaries: inbound, outbound, cut, disk, stale map or flapping. NULL for a node that is not alive and has no known fault.",
     ),
     text("broken_links", "The calls from or to it that fail, and how. Otherwise NULL."),
 ];
@@ -76,8 +76,13 @@ async fn show_nodes(session: &StatementContext) -> Result<Vec<ResultRow>, SqlErr
         let is_needed = !(map.roster.leaving.is_empty() && map.fleet.drains.is_empty());
         if is_needed { Some(session.layout(&map).await) } else { None }
     };
-    let (disks, layout, throttles) = tokio::join!(context.disks(), layout, context.throttles(false));
-    Ok(rows(&map, &context.ring(), &context.verdicts(), &disks, layout.as_ref(), &throttles, |node| {
+    let (disks, layout, throttles, verdicts) = tokio::join!(
+        context.disks(),
+        layout,
+        context.throttles(false),
+        crate::fleet::cluster_verdicts(context.as_ref())
+    );
+    Ok(rows(&map, &context.ring(), &verdicts, &disks, layout.as_ref(), &throttles, |node| {
         context.raft_role(node)
     }))
 }
@@ -103,6 +108,7 @@ fn rows(
             };
             let state = ring.iter().find(|r| r.node == node.id).map_or("unknown", |r| r.state.as_str());
             let (primaries, secondaries) = replica_counts(map, node.id);
+            let verdict = known_verdict(verdicts, node.id, state);
             vec![
                 node.name.as_str().into(),
                 node.peer.as_str().into(),
@@ -128,7 +134,7 @@ fn rows(
                 isolation::users(map, node.id).into(),
                 Some(isolation::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
                 node.client.as_str().into(),
-                verdict_name(verdicts.fault(node.id)).into(),
+                verdict.into(),
                 broken_links(map, verdicts, node.id).into(),
             ]
         })

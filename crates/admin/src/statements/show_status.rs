@@ -3,18 +3,25 @@
 use super::StatementSpec;
 use super::show_tasks::{ask_nodes, task_problems};
 use crate::context::AdminContext;
-use crate::fleet::{inspect_node, inspect_nodes, survey};
-use crate::inspection::{InspectHeartbeats, InspectPauses, InspectStuckSyncs};
+use crate::fleet::{inspect_node, inspect_nodes, map_leader, survey};
+use crate::inspection::{
+    InspectDiagnosis, InspectHeartbeats, InspectPauses, InspectReach, InspectStuckSyncs,
+};
 use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
 use crate::survey::{ClusterSurvey, of_geo, of_missing_backups};
-use crate::verdicts::{fault_by_heartbeats, fault_problem, present_fault};
+use crate::verdicts::{fault_by_heartbeats, fault_problem, is_out_of_sight, merge_verdicts, present_fault};
 use quorate_fleet::Layout;
 use quorate_model::{NodeFault, NodeId, PartitionMap, SettingOwner, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An older survey is no evidence that the cluster is healthy now.
+const SURVEY_LIFE: Duration = Duration::from_secs(1);
 
 pub const SPEC: StatementSpec = show!(
     "STATUS",
@@ -123,24 +130,53 @@ async fn heard_by(context: &dyn AdminContext, witnesses: &BTreeSet<NodeId>) -> B
     answers.into_iter().flatten().flatten().collect()
 }
 
+/// Returns the silent nodes that answer a witness. The witnesses take turns, so each node costs one question.
+async fn reached_by(
+    context: &dyn AdminContext,
+    mut witnesses: BTreeSet<NodeId>,
+    silent: Vec<NodeId>,
+) -> BTreeSet<NodeId> {
+    witnesses.retain(|node| *node != context.node() && !silent.contains(node));
+    let mut calls = Vec::new();
+    for (node, witness) in silent.iter().zip(witnesses.iter().cycle()) {
+        calls.push(inspect_node(context, *witness, InspectReach { node: *node }));
+    }
+    let answers = futures::future::join_all(calls).await;
+    silent.into_iter().zip(answers).filter_map(|(node, answer)| answer?.then_some(node)).collect()
+}
+
 async fn with_survey<T>(
     context: &dyn AdminContext,
     map: &PartitionMap,
     has_majority: bool,
     judge: impl FnOnce(&ClusterSurvey<'_>) -> T,
 ) -> T {
-    let ((observations, reports, disks, throttles), pauses, stuck_syncs) = tokio::join!(
+    let ((observations, reports, disks, throttles), pauses, stuck_syncs, diagnoses) = tokio::join!(
         survey(context, map),
         inspect_nodes(context, InspectPauses),
-        inspect_nodes(context, InspectStuckSyncs)
+        inspect_nodes(context, InspectStuckSyncs),
+        inspect_nodes(context, InspectDiagnosis)
     );
     let reporting = BTreeSet::from_iter(reports.keys().copied());
     let ring = context.ring();
     let has_suspects = ring.iter().any(|row| row.reported_by.is_some());
     let heard = if has_suspects { heard_by(context, &reporting).await } else { BTreeSet::new() };
-    let verdicts = context.verdicts();
+    let me = context.node();
+    let of_leader = map_leader(context).and_then(|leader| diagnoses.get(&leader));
+    let verdicts = merge_verdicts(&context.verdicts(), of_leader.map(|diagnosis| &diagnosis.verdicts));
+    let mut silent = Vec::new();
+    for row in &ring {
+        let node = row.node;
+        let is_explained = verdicts.fault(node).is_some() || is_out_of_sight(&verdicts, me, node);
+        if row.state == "alive" && node != me && !disks.contains_key(&node) && !is_explained {
+            silent.push(node);
+        }
+    }
+    let reached = reached_by(context, reporting.clone(), silent).await;
     judge(&ClusterSurvey {
-        me: context.node(),
+        me,
+        reached: &reached,
+        diagnoses: &diagnoses,
         verdicts: &verdicts,
         reporting: &reporting,
         map,
@@ -173,6 +209,7 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
             return Ok(vec![first, StatusRow::from(fault_problem(&map, context.node(), fault)).values()]);
         }
     }
+    let began = Instant::now();
     let (mut rows, of_regions, of_audit, task_reports) = tokio::join!(
         with_survey(context, &map, has_majority, surveyed_rows),
         geo_rows(context, &map),
@@ -181,6 +218,12 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     );
     let known = Vec::from_iter(rows.iter().map(|row| row.problem.clone()));
     let of_tasks = task_problems(context, &map, task_reports, &known).await;
+    let seems_healthy =
+        known.iter().chain(&of_tasks).all(|problem| problem.severity() == ProblemSeverity::Note);
+    if seems_healthy && began.elapsed() >= SURVEY_LIFE {
+        rows = with_survey(context, &context.map(), has_majority, surveyed_rows).await;
+    }
+    rows.retain(|row| !row.problem.is_symptom_of(&of_audit));
     rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
     rows.extend(crate::jobs::problems(&map).map(StatusRow::from));
     rows.extend(of_regions);
@@ -224,7 +267,6 @@ async fn cluster_row(
     if let Some(kind) = of_missing_backups(map) {
         session.send_notice(Problem::new(subject.clone(), kind).notice()).await;
     }
-    let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
     let verdicts = context.verdicts();
     let remark = present_fault(&verdicts, context.node())
         .map(|_| ProblemKind::AskedNodeFaulty { node: map.name_of(context.node()) })
@@ -232,7 +274,7 @@ async fn cluster_row(
         .or(verdicts.is_overloaded.then_some(ProblemKind::ClusterOverloaded))
         .map(|kind| Problem::new(subject.clone(), kind));
     let mut detail = size(map);
-    detail.extend(leader.map(|node| format!(", leader {}", node.name)));
+    detail.extend(map_leader(context).map(|node| format!(", leader {}", map.name_of(node))));
     detail.extend(remark.as_ref().map(|problem| format!(". {}", problem.message())));
     match worst {
         None | Some(ProblemSeverity::Note) => row("ok", "healthy", detail, remark.as_ref()),
@@ -240,14 +282,10 @@ async fn cluster_row(
     }
 }
 
-async fn audit_problems(context: &dyn AdminContext, map: &PartitionMap) -> Vec<Problem> {
+pub(super) async fn audit_problems(context: &dyn AdminContext, map: &PartitionMap) -> Vec<Problem> {
     let Some(trail) = context.audit_trail() else { return Vec::new() };
     let faults = trail.faults().await.into_iter();
-    faults
-        .map(|(node, error)| {
-            Problem::new(ProblemSubject::Node(map.name_of(node)), ProblemKind::AuditFailing { error })
-        })
-        .collect()
+    faults.map(|(node, error)| Problem::of_audit(map.name_of(node), error)).collect()
 }
 
 async fn geo_rows(context: &dyn AdminContext, map: &PartitionMap) -> Vec<StatusRow> {

@@ -9,7 +9,7 @@ use crate::problems::{Problem, ProblemKind, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, boolean, int, text};
 use crate::statement::StatementContext;
-use crate::tasks::{NodeTasks, TaskRow};
+use crate::tasks::{NodeTasks, TaskRow, TaskVerdict};
 use crate::verdicts::is_out_of_sight;
 use quorate_model::{NodeId, PartitionMap, SqlError};
 use std::collections::BTreeMap;
@@ -52,6 +52,11 @@ pub(super) async fn ask_nodes(
     inspect_nodes(context, InspectTasks { only_problems }).await
 }
 
+fn fails_on_lock_table(task: &TaskRow) -> bool {
+    let error = task.last_error.as_deref().unwrap_or_default();
+    task.verdict == TaskVerdict::Failing && error.ends_with(SqlError::LOCK_TABLE_FULL_MESSAGE)
+}
+
 /// A node whose report is missing is asked once more, unless its release, a fault or a `known` problem explains that.
 pub(super) async fn task_problems(
     context: &dyn AdminContext,
@@ -82,7 +87,10 @@ pub(super) async fn task_problems(
             problems.push(problem(node, ProblemKind::TasksUnknown));
         }
     }
-    for (node, report) in reports {
+    let has_full_lock_table = known.iter().any(|problem| problem.kind == ProblemKind::LockTableFull);
+    for (node, mut report) in reports {
+        // The database's problem names that cause, and its node is sound.
+        report.rows.retain(|row| !(has_full_lock_table && fails_on_lock_table(row)));
         problems.extend(of_tasks(&report).into_iter().map(|kind| problem(node, kind)));
     }
     problems

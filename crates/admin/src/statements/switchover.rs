@@ -36,7 +36,12 @@ pub const SPEC: StatementSpec = StatementSpec {
         if key.is_none() && to.is_none() && cursor.peek().is_some() {
             return Err(cursor.unexpected(&["TO", "WAIT", "NO ABORT", "KEY"]));
         }
-        Ok(Arc::new(Switchover { name, to, options: SwitchoverOptions { wait_ms, never_aborts }, key }))
+        Ok(Arc::new(Switchover {
+            name,
+            to,
+            options: SwitchoverOptions { wait_ms, never_aborts, is_harmless: false },
+            key,
+        }))
     },
 };
 
@@ -83,7 +88,8 @@ impl AdminStatement for Switchover {
                 .hint("SHOW NODES shows which nodes are."));
         }
         if let Some(node) = to.filter(|_| !lookup::is_repeated(&map, self.key.as_ref())) {
-            require_sound(&map, &session.context.verdicts(), node)?;
+            let verdicts = crate::fleet::cluster_verdicts(session.context.as_ref()).await;
+            require_sound(&map, &verdicts, node)?;
         }
         // Without drains and promises the nodes need not be asked.
         let may_object = |node| {

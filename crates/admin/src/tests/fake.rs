@@ -2,6 +2,7 @@
 
 use crate::auth::tests::admin_login;
 use crate::context::{PoolView, RingRow};
+use crate::inspection::{Inspected, Inspection, NodeDiagnosis};
 use crate::reachability::Reachability;
 use crate::restart::{ProgramStatus, RestartRequest, TrialState};
 use crate::{AdminContext, AdminServer};
@@ -32,6 +33,9 @@ pub struct FakeCluster {
     pub now_ms: Mutex<u64>,
     pub heard: Mutex<BTreeSet<NodeId>>,
     pub verdicts: Mutex<NodeVerdicts>,
+    pub diagnoses: Mutex<BTreeMap<NodeId, NodeDiagnosis>>,
+    /// The nodes that answer a witness.
+    pub reached: Mutex<BTreeSet<NodeId>>,
 }
 
 impl FakeCluster {
@@ -64,6 +68,8 @@ impl FakeCluster {
             now_ms: Mutex::new(1_000),
             heard: Mutex::default(),
             verdicts: Mutex::default(),
+            diagnoses: Mutex::default(),
+            reached: Mutex::default(),
         })
     }
 
@@ -316,13 +322,15 @@ impl AdminContext for FakeCluster {
         &CONFIG
     }
 
-    async fn inspect(
-        &self,
-        _: NodeId,
-        inspection: crate::inspection::Inspection,
-    ) -> Option<crate::inspection::Inspected> {
-        matches!(inspection, crate::inspection::Inspection::Heartbeats)
-            .then(|| crate::inspection::Inspected::Heartbeats(self.heard.lock().clone()))
+    async fn inspect(&self, asked: NodeId, inspection: Inspection) -> Option<Inspected> {
+        Some(match inspection {
+            Inspection::Heartbeats => Inspected::Heartbeats(self.heard.lock().clone()),
+            Inspection::Diagnosis => {
+                Inspected::Diagnosis(Extensible(self.diagnoses.lock().get(&asked)?.clone()))
+            }
+            Inspection::Reaches { node } => Inspected::Reaches(self.reached.lock().contains(&node)),
+            _ => return None,
+        })
     }
 
     fn failpoint(&self, _name: &str, _action: &str) -> Result<(), String> {

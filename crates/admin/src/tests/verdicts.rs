@@ -67,6 +67,10 @@ async fn waiting_commits_and_logins_are_problems_without_any_verdict() {
     assert_eq!(status(&client).await.0, [""; 0]);
     port.cluster.reports.lock()[0].details.backend_wait_ms = 3_000;
     assert_eq!(status(&client).await.0, ["s.app logins_waiting"]);
+    port.cluster.reports.lock()[0].details.catalog_lock_wait_ms = 3_000;
+    assert_eq!(status(&client).await.0, ["s.app catalog_locked"]);
+    port.cluster.reports.lock()[0].details.is_lock_table_full = true;
+    assert_eq!(status(&client).await.0, ["s.app lock_table_full"]);
     port.cluster.reports.lock()[0].details.commit_pause_ms = 3_000;
     assert_eq!(status(&client).await.0, ["s.app commits_waiting"]);
 }
@@ -116,6 +120,17 @@ async fn a_faulty_node_without_a_leader_speaks_only_of_itself() {
 }
 
 #[tokio::test]
+async fn a_node_whose_fault_only_the_leader_knows_is_no_target() {
+    let (port, client) = sound_cluster().await;
+    let faults = [3, 4].map(|node| (NodeId(node), NodeFault::Disk)).into();
+    port.cluster.diagnoses.lock().entry(NodeId(1)).or_default().verdicts.faults = faults;
+    for order in ["SWITCHOVER DATABASE s.app TO n3", "MOVE REPLICA s.app FROM n2 TO n4"] {
+        let error = client.batch_execute(order).await.unwrap_err();
+        assert!(error.as_db_error().unwrap().message().contains("takes no primary"), "{error:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_failed_node_is_no_target() {
     let (port, client) = sound_cluster().await;
     fail(&port, 3, NodeFault::Disk);
@@ -161,4 +176,63 @@ async fn a_primary_that_refuses_sessions_is_no_missing_copy() {
     let (port, client) = sound_cluster().await;
     port.cluster.reports.lock()[0].run = RunState::Impaired("it takes no new sessions: no file".to_owned());
     assert_eq!(status(&client).await.0, ["s.app logins_refused"]);
+}
+
+#[tokio::test]
+async fn a_secondary_that_flushes_nothing_is_missing_before_it_is_impaired() {
+    let (port, client) = sound_cluster().await;
+    let standby = port.cluster.reports.lock()[1].clone();
+    port.cluster.diagnoses.lock().entry(standby.node).or_default().stuck_standbys.insert(standby.replica);
+    assert_eq!(status(&client).await.0, ["s.app copies_missing"]);
+}
+
+#[tokio::test]
+async fn commits_that_keep_pausing_are_not_healthy() {
+    let (port, client) = sound_cluster().await;
+    let database = port.cluster.reports.lock()[0].database;
+    port.cluster.diagnoses.lock().entry(NodeId(1)).or_default().slow_databases.insert(database);
+    assert_eq!(status(&client).await.0, ["s.app commits_slow"]);
+}
+
+#[tokio::test]
+async fn a_silent_node_has_no_verdict() {
+    let (port, client) = sound_cluster().await;
+    silence(&port, 3);
+    silence(&port, 4);
+    fail(&port, 4, NodeFault::Disk);
+    let rows = client.query("SHOW NODES", &[]).await.unwrap();
+    let verdicts = Vec::from_iter(rows.iter().map(|row| row.get::<_, Option<&str>>("verdict")));
+    assert_eq!(verdicts, [Some("ok"), Some("ok"), None, Some("disk")]);
+}
+
+#[tokio::test]
+async fn a_verdict_that_only_the_leader_knows_is_shown() {
+    let (port, client) = sound_cluster().await;
+    let faults = [(NodeId(4), NodeFault::Disk)].into();
+    port.cluster.diagnoses.lock().entry(NodeId(1)).or_default().verdicts.faults = faults;
+    assert_eq!(status(&client).await.0, ["n4 disk_slow"]);
+    let rows = client.query("SHOW NODES", &[]).await.unwrap();
+    assert_eq!(rows[3].get::<_, &str>("verdict"), "disk");
+}
+
+#[tokio::test]
+async fn a_primary_that_ends_all_streams_is_named_alone() {
+    let (port, client) = sound_cluster().await;
+    for report in port.cluster.reports.lock().iter_mut() {
+        report.streaming = None;
+    }
+    let (problems, text) = status(&client).await;
+    assert_eq!(problems, ["s.app commits_stalled"]);
+    assert!(text.contains("n1") && !text.contains("n2") && !text.contains("n3"), "{text}");
+}
+
+#[tokio::test]
+async fn a_silent_node_that_answers_another_is_not_blamed() {
+    let (port, client) = sound_cluster().await;
+    port.cluster.disks.lock().remove(&NodeId(4));
+    assert_eq!(status(&client).await.0, ["n4 node_unreachable"]);
+    port.cluster.reached.lock().insert(NodeId(4));
+    let (problems, text) = status(&client).await;
+    assert_eq!(problems, ["n2 link_suspect"]);
+    assert!(text.contains("n4"), "{text}");
 }

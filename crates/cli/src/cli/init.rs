@@ -75,7 +75,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         Command::NameCluster(cluster),
         Command::RegisterNode(config.record()),
         token.record(valid, None, "init", unix_ms()),
-        quorate_admin::isolation::new_cluster_tls(),
+        quorate_admin::isolation::new_cluster_settings(),
     ];
     let is_single = args.copies == "1";
     if is_single {

@@ -36,10 +36,14 @@ pub async fn run(StatusArgs { verbose, client }: StatusArgs) -> anyhow::Result<(
 }
 
 /// `prod is healthy: 5 nodes in …`
-fn headline(cluster: &OutputRecord) -> String {
-    let verb = if cluster.text("state") == "no majority" { "has" } else { "is" };
-    let detail = cluster.text("detail");
-    format!("{} {verb} {}: {detail}", cluster.text("name"), cluster.text("state"))
+fn headline(row: &OutputRecord) -> String {
+    let (verb, state) = match row.text("state") {
+        "no majority" => ("has", "no majority"),
+        "audit failing" => ("has", "an audit fault"),
+        "link suspect" => ("has", "a suspect link"),
+        state => ("is", state),
+    };
+    format!("{} {verb} {state}: {}", row.text("name"), row.text("detail"))
 }
 
 pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> String {
@@ -57,7 +61,7 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
     for rows in [&nodes, &operations] {
         lines.extend(rows.iter().take(max_nodes).map(|row| {
             let mark = if row.text("severity") == "note" { '-' } else { '!' };
-            format!("{mark} {} is {}: {}", row.text("name"), row.text("state"), row.text("detail"))
+            format!("{mark} {}", headline(row))
         }));
         lines.extend(more(rows.len(), max_nodes));
     }
@@ -67,7 +71,10 @@ pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> St
         load.sort_by_key(|row| row.text("state") == "alive");
     }
     let titles = ["node", "state", "domain", "primaries", "secondaries", "cpu", "mem", "disk", "up"];
-    lines.extend([String::new(), table(&titles, load.iter().take(max_nodes).map(|row| node_row(row)))]);
+    lines.extend([
+        String::new(),
+        table(&titles, load.iter().take(max_nodes).map(|row| node_row(row, &nodes))),
+    ]);
     lines.extend(more(load.len(), max_nodes));
 
     if !databases.is_empty() {
@@ -113,10 +120,21 @@ fn next_steps<'a>(problems: impl Iterator<Item = &'a OutputRecord>) -> Vec<Strin
     [String::new(), "Next steps:".to_owned()].into_iter().chain(rows).collect()
 }
 
-fn node_row(row: &OutputRecord) -> Vec<String> {
+fn node_row(row: &OutputRecord, problems: &[&OutputRecord]) -> Vec<String> {
     let number =
         |column, unit: &str| row.number(column).map_or("-".to_owned(), |number| format!("{number}{unit}"));
     let mut cells = Vec::from(["node", "state", "fault_domain"].map(|column| row.text(column).to_owned()));
+    // The ring may count a node as down that is known to run.
+    let verdict = problems.iter().find(|problem| {
+        problem.text("name") == row.text("node")
+            && matches!(
+                problem.optional_text("code"),
+                Some("link_broken" | "node_link_faulty" | "descriptors_exhausted")
+            )
+    });
+    if let Some(verdict) = verdict {
+        verdict.text("state").clone_into(&mut cells[1]);
+    }
     cells.extend(["primaries", "secondaries"].map(|column| number(column, "")));
     cells.extend(["cpu_percent", "memory_percent", "disk_percent"].map(|column| number(column, "%")));
     cells.push(row.number("uptime_s").map_or("-".to_owned(), |seconds| age(seconds as u64)));
@@ -153,5 +171,16 @@ mod tests {
     #[test]
     fn a_step_is_printed_once_and_only_if_the_node_sends_it() {
         assert_eq!(page_with(7), page_with(5) + "\n\nNext steps:\n  s.a, s.b: Start n3.");
+    }
+
+    #[test]
+    fn a_node_that_stands_back_is_not_listed_as_down() {
+        let record = |cells: &[(&str, &str)]| {
+            OutputRecord(cells.iter().map(|(name, text)| ((*name).to_owned(), Value::from(*text))).collect())
+        };
+        let problem = record(&[("name", "n2"), ("state", "standing back"), ("code", "link_broken")]);
+        let state =
+            |node: &str| node_row(&record(&[("node", node), ("state", "down")]), &[&problem]).remove(1);
+        assert_eq!([state("n2"), state("n3")], ["standing back", "down"]);
     }
 }

@@ -47,7 +47,7 @@ fn page_is_current() {
          replica. A database's series end with it.",
     );
     page.table(&["Metric", "Type", "Labels", "Meaning"]);
-    for series in quorate_node::metrics::DATABASE_SERIES {
+    for series in quorate_node::metrics::DATABASE_SERIES.iter().chain(quorate_node::metrics::TENANT_SERIES) {
         page.row(series.name, &[series.kind, &format!("`{}`", series.labels.join("`, `")), series.help]);
     }
     page.heading("Of PostgreSQL");

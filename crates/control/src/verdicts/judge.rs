@@ -10,7 +10,7 @@ const BROKEN_AFTER_MS: u64 = 1_750;
 const CUT_AFTER_MS: u64 = 2_500;
 /// A faulty end takes longer to show if only new connections fail, in one direction.
 pub(super) const ONE_WAY_CUT_AFTER_MS: u64 = 5_000;
-/// One slow flush is reported for a shorter time.
+/// Flushes must stay slow for this long, which a single slow one cannot cause.
 const SLOW_DISK_AFTER_MS: u64 = 1_500;
 /// One flush of this length is enough.
 const HUNG_FLUSH_MS: u64 = 2_500;
@@ -104,7 +104,7 @@ impl<'a> LinkMatrix<'a> {
                 peers.entry(to).or_default().insert(from);
             }
         }
-        // A node that hears too few others can only take its own load for theirs.
+        // Only the nodes that are heard count, so that an isolated node extends its limits when it is starved.
         let starved = input.observations.values().filter(|seen| is_starved(seen)).count();
         LinkMatrix { input, peers, are_most_starved: 2 * starved > input.observations.len() }
     }
@@ -132,7 +132,7 @@ impl<'a> LinkMatrix<'a> {
 
     fn fault(&self, from: NodeId, to: NodeId) -> Option<LinkFault> {
         match self.state(from, to)? {
-            LinkState::Slow if !self.are_most_starved => Some(LinkFault::Slow),
+            LinkState::Slow | LinkState::StaysSlow if !self.are_most_starved => Some(LinkFault::Slow),
             LinkState::Failing { fault, .. } if self.has_failed_for(from, to, BROKEN_AFTER_MS) => Some(fault),
             _ => None,
         }
@@ -182,7 +182,7 @@ impl<'a> LinkMatrix<'a> {
         is_stale.then_some(NodeFault::StaleMap)
     }
 
-    /// Returns each pair of otherwise working nodes whose link is broken, in both orders.
+    /// Returns each pair of otherwise working nodes whose link is broken or stays slow, in both orders.
     fn cuts(&self) -> Vec<(NodeId, NodeId)> {
         let works = |node: NodeId| {
             self.input.observations.contains_key(&node) && self.has_link(node, &[LinkState::Works])
@@ -192,7 +192,9 @@ impl<'a> LinkMatrix<'a> {
             let both_fail = ways.iter().all(|&(from, to)| self.has_failed_for(from, to, CUT_AFTER_MS));
             let one_fails =
                 ways.iter().any(|&(from, to)| self.has_failed_for(from, to, ONE_WAY_CUT_AFTER_MS));
-            (both_fail || one_fails) && works(one) && works(other)
+            let stays_slow = !self.are_most_starved
+                && ways.iter().any(|&(from, to)| self.state(from, to) == Some(LinkState::StaysSlow));
+            (both_fail || one_fails || stays_slow) && works(one) && works(other)
         };
         self.pairs().filter(is_cut).collect()
     }

@@ -4,6 +4,18 @@ use quorate_model::{LinkFault, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The request and the reply of the probe service. Zeros may follow it as padding.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct ProbeMessage {
+    pub news: Vec<ProbeObservation>,
+}
+
+impl ProbeMessage {
+    /// The bytes of a message without news, which never gets a padded answer.
+    pub const EMPTY: &[u8] = &[0];
+}
+
 /// How one node's probes of another end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LinkState {
@@ -15,6 +27,8 @@ pub(super) enum LinkState {
         fault: LinkFault,
         for_ms: u64,
     },
+    /// The link has been slow for so long that a faulty end would have shown on its other links too.
+    StaysSlow,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +56,9 @@ pub(super) struct ProbeObservation {
 
 impl ProbeObservation {
     pub fn faulty_links(&self) -> impl Iterator<Item = NodeId> {
-        let faulty = self
-            .links
-            .iter()
-            .filter(|(_, state)| matches!(state, LinkState::Slow | LinkState::Failing { .. }));
+        let faulty = self.links.iter().filter(|(_, state)| {
+            matches!(state, LinkState::Slow | LinkState::StaysSlow | LinkState::Failing { .. })
+        });
         faulty.map(|(peer, _)| *peer)
     }
 

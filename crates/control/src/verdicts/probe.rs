@@ -1,7 +1,8 @@
 //! Sends and answers probes.
 
-use super::link::{ProbeOutcome, SLOW_PADDING_MS};
+use super::link::{COSTLY_PADDING_MS, ProbeOutcome};
 use super::monitor::VerdictMonitor;
+use super::observation::ProbeMessage;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
@@ -18,8 +19,6 @@ const NEW_CONNECTION_DEADLINE: Duration = Duration::from_secs(1);
 const SMALL_DEADLINE: Duration = Duration::from_millis(250);
 /// A connection for sessions gets longer, because its end aborts their transactions.
 const SESSIONS_DEADLINE: Duration = Duration::from_millis(500);
-/// An empty list of observations never gets a padded answer.
-const NO_NEWS: &[u8] = &[0];
 
 pub(super) struct Prober {
     pub monitor: Mutex<VerdictMonitor>,
@@ -79,8 +78,8 @@ impl Prober {
             Err(CallError::Refused(_)) => return Some(ProbeOutcome::Refused),
             Err(_) => return None,
         };
-        let small_ms = if took_ms > SLOW_PADDING_MS {
-            self.timed_call(peers, to, NO_NEWS.into(), Duration::from_millis(took_ms))
+        let small_ms = if took_ms > COSTLY_PADDING_MS {
+            self.timed_call(peers, to, ProbeMessage::EMPTY.into(), Duration::from_millis(took_ms))
                 .await
                 .unwrap_or(took_ms)
         } else {
@@ -91,7 +90,7 @@ impl Prober {
 
     /// The peer may only have paused, so the shared connection gets another chance after a new one has answered.
     async fn replace_if_silent(&self, peers: &dyn PeerNetwork, to: NodeId, extra: Duration) {
-        let again = self.timed_call(peers, to, NO_NEWS.into(), SMALL_DEADLINE + extra).await;
+        let again = self.timed_call(peers, to, ProbeMessage::EMPTY.into(), SMALL_DEADLINE + extra).await;
         if matches!(again, Err(CallError::Timeout(_))) {
             tracing::info!(peer = %to, "only new connections answer, so the open ones are replaced");
             peers.replace_connections(to, SESSIONS_DEADLINE + extra).await;
@@ -117,12 +116,12 @@ impl Prober {
 
     fn message(&self, to: NodeId, is_padded: bool) -> Bytes {
         let news = self.monitor.lock().news_for(to, self.now_ms());
-        let body = encode(&news);
+        let body = encode(&ProbeMessage { news });
         if is_padded { pad_probe(&body) } else { body }
     }
 
     fn read(&self, message: &[u8]) -> Result<(), RpcError> {
-        let news = decode(message)?;
+        let ProbeMessage { news } = decode(message)?;
         self.monitor.lock().hear(news, self.now_ms());
         Ok(())
     }
@@ -136,7 +135,7 @@ impl Handler for Prober {
         }
         self.read(&body)?;
         // If commits wait because large packets are lost, the caller must find that out by its own probe.
-        let is_urgent = body.len() > NO_NEWS.len() && self.monitor.lock().has_waiting_commits();
+        let is_urgent = body.len() > ProbeMessage::EMPTY.len() && self.monitor.lock().has_waiting_commits();
         Ok(self.message(from, is_urgent || body.len() >= PROBE_BYTES))
     }
 }

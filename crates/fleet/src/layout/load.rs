@@ -98,8 +98,12 @@ impl Scales {
 
     /// The distance from the share, in tolerances: 1 or more is too much, -1 or less too little.
     pub fn deviation(&self, node: usize, measure: Measure) -> f64 {
-        let m = measure as usize;
-        (self.loads[node][m] as f64 - self.shares[node][m]) / self.tolerances[node][m]
+        self.surplus(node, measure) / self.tolerances[node][measure as usize]
+    }
+
+    /// How much more than its share the node has.
+    pub fn surplus(&self, node: usize, measure: Measure) -> f64 {
+        self.loads[node][measure as usize] as f64 - self.shares[node][measure as usize]
     }
 
     /// The deviations of both nodes before and after `amount` goes from one to the other.

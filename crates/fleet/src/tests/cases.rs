@@ -333,3 +333,55 @@ fn a_node_can_still_stop_while_its_copy_becomes_a_voter_again() {
         assert_eq!(obstacles(&fleet), expected);
     }
 }
+
+#[test]
+fn a_burst_beside_a_busy_database_leaves_primaries_within_two_of_even() {
+    let mut fleet = TestFleet::of(&[1, 2, 3]);
+    fleet.create_on("a", nodes([1, 2, 3]), GB, 3_000);
+    fleet.create(29);
+    let primaries = [1, 2, 3].map(|node| fleet.count(node).0);
+    assert!(primaries.iter().all(|count| count.abs_diff(10) <= 2), "{primaries:?}");
+}
+
+#[test]
+fn primaries_return_only_to_a_node_that_was_away_and_has_been_steady() {
+    for (balance, version, expected) in
+        [("primaries", "0.10.0", 3), ("manual", "0.10.0", 0), ("primaries", "0.9.0", 0)]
+    {
+        let (mut fleet, mut reconciler) = (TestFleet::of(&[1, 2, 3]), FleetReconciler::default());
+        for record in Vec::from_iter(fleet.map.nodes.values().cloned()) {
+            fleet.apply(Command::RegisterNode(NodeRecord { version: version.into(), ..record }));
+        }
+        fleet.set("balance", balance);
+        for placement in [[1, 2, 3], [2, 1, 3]].into_iter().cycle().take(9) {
+            fleet.create_on("a", nodes(placement), GB, 0);
+        }
+        assert_eq!(fleet.run(&mut reconciler, 300), [], "a new leader keeps an operator's choice");
+        for _ in 0..2 {
+            fleet.down.insert(NodeId(3));
+            fleet.run(&mut reconciler, 5);
+            fleet.down.clear();
+            assert_eq!(fleet.run(&mut reconciler, 110), []);
+        }
+        assert_eq!(fleet.run(&mut reconciler, 300).len(), expected);
+        assert_eq!([1, 2, 3].map(|node| fleet.count(node).0) == [3, 3, 3], expected > 0);
+    }
+}
+
+#[test]
+fn a_creation_is_refused_while_its_primarys_queue_is_full() {
+    let mut fleet = TestFleet::of(&[1, 2, 3]);
+    let check = |fleet: &TestFleet, on: [u64; 3]| {
+        let placement = Placement { nodes: nodes(on), ..Placement::default() };
+        placement.check_queue(&fleet.map).map_err(|error| error.code.to_string())
+    };
+    for number in 0..quorate_tasks::MAX_WAITING_WORK {
+        assert_eq!(check(&fleet, [1, 2, 3]), Ok(()));
+        let (name, placement) = (format!("d{number}"), nodes([1, 2, 3]));
+        fleet.apply(Command::CreateDatabase { server: "a".into(), name, placement, now_ms: 0 });
+    }
+    assert_eq!(check(&fleet, [1, 2, 3]), Err(SqlError::LIMIT_REACHED.to_owned()));
+    assert_eq!(check(&fleet, [2, 1, 3]), Ok(()));
+    fleet.finish_operations();
+    assert_eq!(check(&fleet, [1, 2, 3]), Ok(()));
+}

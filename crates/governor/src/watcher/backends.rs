@@ -2,7 +2,8 @@
 
 use super::cpu::{CpuMeter, CpuSample};
 use super::sessions::{self, SessionWatch};
-use super::{PACE, WatchRound, Watched};
+use super::{PACE, WatchRound, Watched, wal_end};
+use crate::disk_shares::vacuum_delay_ms;
 use crate::files::trim_log;
 use crate::records::Usage;
 use crate::victims::{self, Excess, Growth, OpenTransactions};
@@ -23,6 +24,8 @@ const ONSET_PACE: Duration = Duration::from_millis(10);
 const STRAGGLER_PACE: Duration = Duration::from_millis(100);
 /// Of the backends' memory. Caches, whose exhaustion PostgreSQL does not survive, grow by far less than the reserve in it.
 const MEMORY_PACE: Duration = Duration::from_millis(200);
+/// Below this CPU time in a step, an idle instance's rates are reported as zero, so the usage file stays the same.
+const HOUSEKEEPING_MS: u64 = 100;
 /// A restricted database may grow by this much, as its maps do when rows are deleted.
 const HARMLESS_GROWTH: u64 = 1 << 20;
 
@@ -54,9 +57,12 @@ impl BackendWatch {
     /// Returns the pause until the next step.
     async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let objective = round.tenant.objective;
+        let has_log_rate = objective.get(Term::LogRate).or(round.tenant.budget.get(Term::LogRate)).is_some();
         let disk_use = DiskUse {
             temp_file_bytes: objective.get(Term::TempFiles),
-            writes_evenly: objective.get(Term::LogRate).or(round.tenant.budget.get(Term::LogRate)).is_some(),
+            writes_evenly: has_log_rate || round.is_heavy_writer,
+            has_sparse_wal: round.disk_share.is_some(),
+            vacuum_delay_ms: round.disk_share.map(vacuum_delay_ms),
         };
         if let Err(error) = watched.instance.limit_disk_use(disk_use).await {
             self.log_fault(round, "the objective is not in PostgreSQL's settings", &error);
@@ -148,16 +154,19 @@ impl BackendWatch {
         let per_second = |amount: u64| elapsed_ms.map_or(0, |ms| amount.saturating_mul(1_000) / ms);
         let last_position = if before.is_some() { self.totals[0] } else { 0 };
         let position =
-            watched.log_position(&round.tenant).map_or(0, |position| position.0).max(last_position);
+            wal_end(&watched.agent, &round.tenant).map_or(0, |position| position.0).max(last_position);
         let totals = [position, allowance.output.total(), allowance.logins()];
         let [log, output, logins] = std::array::from_fn(|at| totals[at].saturating_sub(self.totals[at]));
         let log = if last_position > 0 { log } else { 0 };
         self.totals = totals;
-        self.measure_sessions(watched, round, postmaster).await;
+        let is_exceeded = self.measure_sessions(watched, round, postmaster).await;
 
         // Without limits, and while it is idle, the database is not asked.
-        let is_idle = round.gate.sessions() == 0
-            && cpu.spent_ms == 0
+        let has_transactions = self.transactions.largest.values().any(|largest| *largest > 0);
+        let is_unused = watched.instance.is_idle() && cpu.spent_ms < HOUSEKEEPING_MS;
+        let has_idle_sessions =
+            is_unused && !has_transactions && !round.attention.is_short_of_memory && !is_exceeded;
+        let is_idle = (has_idle_sessions || round.gate.sessions() == 0 && cpu.spent_ms == 0)
             && before.is_some_and(|(_, before)| before == objective);
         let is_needed =
             round.attention.has_objectives || round.attention.is_short_of_memory || round.tenant.has_limits();
@@ -195,8 +204,8 @@ impl BackendWatch {
             usage.have_worked = cpu.have_worked;
             usage.session_millicores = per_second(cpu.sessions_ms);
             let rates = [
-                (Resource::Cpu, cpu.spent_ms),
-                (Resource::LogRate, log),
+                (Resource::Cpu, if is_unused { 0 } else { cpu.spent_ms }),
+                (Resource::LogRate, if is_unused { 0 } else { log }),
                 (Resource::OutputRate, output),
                 (Resource::Logins, logins),
             ];

@@ -57,21 +57,18 @@ impl Watched {
         self.board.round(self.instance.database())
     }
 
-    /// How far the log has got: a primary's to any standby, or a standby's to this node.
-    fn log_position(&self, tenant: &Tenant) -> Option<Lsn> {
-        let position = if tenant.is_primary {
-            self.agent.acknowledged(tenant.database)
-        } else {
-            self.agent.received(tenant.replica)
-        };
-        position.filter(|position| position.0 > 0)
-    }
-
     fn report(&self, change: impl FnOnce(&mut Usage)) {
         let mut usage = self.usage.lock();
         change(&mut usage);
         self.board.post_usage(self.instance.database(), &usage);
     }
+}
+
+/// How far the WAL has got: a primary's to any standby, or a standby's to this node.
+pub fn wal_end(agent: &Agent, tenant: &Tenant) -> Option<Lsn> {
+    let position =
+        if tenant.is_primary { agent.acknowledged(tenant.database) } else { agent.received(tenant.replica) };
+    position.filter(|position| position.0 > 0)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

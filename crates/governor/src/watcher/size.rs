@@ -1,6 +1,6 @@
 //! Measures a replica's files, for its quota, its server's budget and for the disk's cycle.
 
-use super::{PACE, WatchRound, Watched};
+use super::{PACE, WatchRound, Watched, wal_end};
 use crate::files::FileSizes;
 use crate::records::Tenant;
 use quorate_clock::unix_ms;
@@ -47,7 +47,7 @@ impl SizeWatch {
             *self = SizeWatch::default();
             return PACE;
         }
-        let position = watched.log_position(&round.tenant);
+        let position = wal_end(&watched.agent, &round.tenant);
         let is_idle = |(at, before): (Instant, _)| {
             at.elapsed() < IDLE_PACE && before == position && round.gate.requests().0 == 0
         };

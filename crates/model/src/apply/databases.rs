@@ -9,6 +9,9 @@ use crate::{
     DatabaseOptions, Epoch, NodeId, OperationKind, PartitionMap, Phase, Replica, ReplicaId, ReplicaState,
 };
 
+/// A replica that has missed more promotions counts as divergent, and is rebuilt.
+const MAX_LINEAGE: usize = 64;
+
 impl PartitionMap {
     pub(super) fn create_database(
         &mut self,
@@ -156,6 +159,9 @@ impl PartitionMap {
         } else {
             next.change(change)?;
         }
+        if next.lineage.len() > MAX_LINEAGE && self.supports_replayed(ReplayedFeature::Density) {
+            next.lineage.drain(..next.lineage.len() - MAX_LINEAGE);
+        }
         next.version = version + 1;
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
         self.check_repair(self.database(id)?, &next)?;
@@ -215,5 +221,54 @@ mod tests {
         assert!(matches!(map.apply(one_more.clone()), Err(CommandError::LimitReached(_))));
         map.apply(register(2, "0.6.0")).unwrap();
         map.apply(one_more).unwrap();
+    }
+}
+
+#[cfg(test)]
+mod lineage_tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::position::{Relation, fork, relate};
+    use crate::{Command, HistoryEntry, Lsn, NodeRecord, Position, Timeline};
+
+    fn promotion(number: u32) -> HistoryEntry {
+        let epoch = Epoch::new(0, number.into(), 0);
+        HistoryEntry {
+            epoch,
+            timeline: Timeline(number),
+            start_lsn: Lsn(number.into()),
+            uuid: uuid::Uuid::nil(),
+        }
+    }
+
+    fn lineage_after_100_promotions(version: &str) -> Vec<HistoryEntry> {
+        let mut map = PartitionMap::default();
+        let nodes = [NodeId(1), NodeId(2)];
+        for node in nodes {
+            let record = NodeRecord { version: version.into(), ..NodeRecord::sample(node) };
+            map.apply(Command::RegisterNode(record)).unwrap();
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+            .unwrap();
+        map.create_database("s", "d".into(), &nodes, 0).unwrap();
+        let id = map.database_named("s", "d").unwrap().id;
+        map.databases.get_mut(&id).unwrap().lineage = (1..100).map(promotion).collect();
+        let change = DatabaseChange::Stabilize { lineage: Some(promotion(100)) };
+        map.reconfigure(id, map.databases[&id].version, change).unwrap();
+        map.databases[&id].lineage.clone()
+    }
+
+    #[test]
+    fn the_lineage_is_bounded_once_all_nodes_do_that_and_forgotten_wal_is_divergent() {
+        assert_eq!(lineage_after_100_promotions("0.9.0").len(), 100);
+        let lineage = lineage_after_100_promotions("0.10.0");
+        assert_eq!(lineage, Vec::from_iter((37..=100).map(promotion)));
+        let [forgotten, oldest] = [36, 37].map(promotion).map(|entry| Position {
+            epoch: entry.epoch,
+            lsn: entry.start_lsn,
+            timeline: entry.timeline,
+        });
+        assert_eq!(relate(&lineage, &oldest), Relation::Prefix);
+        assert_eq!((relate(&lineage, &forgotten), fork(&lineage, &forgotten)), (Relation::Divergent, None));
     }
 }

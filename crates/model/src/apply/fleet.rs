@@ -3,7 +3,7 @@
 use crate::fleet::MAX_PLAN_STEPS;
 use crate::{
     CommandError, CommandResult, Database, DatabaseId, Drain, DrainGoal, FleetCommand, NodeId, OperationId,
-    OperationKind, PartitionMap, PlanStep, ReplicaState, StepAction, StepReason,
+    OperationKind, PartitionMap, PlanStep, ReplicaState, StepAction, StepReason, SwitchoverOptions,
 };
 use std::collections::BTreeMap;
 
@@ -59,6 +59,10 @@ impl PartitionMap {
 
     fn begin_step(&mut self, step: PlanStep, now_ms: u64) -> Applied {
         match step.action {
+            StepAction::Swap if step.reason == StepReason::Return => {
+                let options = SwitchoverOptions { wait_ms: 0, never_aborts: true, is_harmless: true };
+                self.begin_patient_switchover(step.database, Some(step.to), options, now_ms)
+            }
             StepAction::Swap => self.begin_switchover(step.database, Some(step.to), now_ms),
             StepAction::Move => self.begin_move(step.database, step.from, step.to, now_ms),
         }

@@ -244,6 +244,13 @@ impl PartitionMap {
         stored.filter(|(id, _)| *id == operation.id).map(|(_, options)| options).unwrap_or_default()
     }
 
+    /// Entry nodes then hold new transactions, so that the primary's node can check sessions that no longer change.
+    pub fn is_switching_harmlessly(&self, database: &Database) -> bool {
+        let operation = || self.operations.get(&database.operation?);
+        matches!(database.phase, Phase::Switching { .. })
+            && operation().is_some_and(|operation| self.switchover_options(operation).is_harmless)
+    }
+
     pub(super) fn begin_move(
         &mut self,
         id: DatabaseId,

@@ -11,7 +11,7 @@ use crate::imports::{FROZEN_UNTIL, IMPORT_SOURCE};
 use crate::regions::servers::GeoServer;
 use crate::sleep::{WAKE_LIMIT_MS, WOKEN_AT};
 use crate::tenants::REFUSES_LOGINS;
-use crate::{Database, DatabaseId, PartitionMap, Position, ReplicaId};
+use crate::{Database, DatabaseId, NodeId, PartitionMap, Position, ReplicaId};
 
 /// Existence, home and activity, as far as the record alone tells them.
 impl Database {
@@ -188,6 +188,15 @@ impl Database {
 
 /// Questions that need more than the record.
 impl PartitionMap {
+    /// Whether a database with a replica on the node is electing or promoting a primary.
+    pub fn has_election_on(&self, node: NodeId) -> bool {
+        self.databases.on_node(node).any(|database| match database.phase {
+            Electing { .. } | Promoting { .. } => true,
+            Creating | Stable | Joint | Dropping | Following | Asleep | Waking => false,
+            HandingOver { .. } | Switching { .. } | QuorumLost { .. } => false,
+        })
+    }
+
     /// Whether the database is in the map, and no drop has begun.
     pub fn database_exists(&self, id: DatabaseId) -> bool {
         self.databases.get(&id).is_some_and(|database| !database.is_dropping())

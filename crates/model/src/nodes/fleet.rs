@@ -76,6 +76,8 @@ pub enum StepReason {
     Cpu,
     Copies,
     Disk,
+    /// A node that was away gets its share of primaries, if no client loses anything. Since 0.10.
+    Return,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,17 +24,17 @@ pub struct BrokenLink {
 /// Why a node must not lead the map, vote for commits or hold primaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NodeFault {
-    /// The other nodes' calls to it fail.
+    /// The other nodes' calls to this node fail.
     Inbound(LinkFault),
-    /// Its calls to the other nodes fail.
+    /// The node's calls to the other nodes fail.
     Outbound(LinkFault),
-    /// Only its link with `peer` is broken, and this end stands back. Neither machine is to blame.
+    /// Only the node's link with `peer` is broken, and this end stands back. Neither machine is to blame.
     Cut { peer: NodeId },
-    /// Its flushes hang, or take far longer than those of the other nodes.
+    /// The node's flushes hang, or take far longer than those of the other nodes.
     Disk,
-    /// Its copy of the map does not advance, while those of the other nodes do.
+    /// The node's copy of the map does not advance, while those of the other nodes do.
     StaleMap,
-    /// It works now, but has failed repeatedly.
+    /// The node works now, but has failed repeatedly.
     Flapping,
 }
 

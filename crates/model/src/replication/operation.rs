@@ -68,6 +68,9 @@ pub struct SwitchoverOptions {
     pub wait_ms: u64,
     /// After that it gives up, instead of aborting them.
     pub never_aborts: bool,
+    /// The switchover also gives up instead of ending a session or emptying an unlogged table. Since 0.10.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_harmless: bool,
 }
 
 /// The progress of an operation.

@@ -96,12 +96,21 @@ pub struct ReplicaDetails {
     /// One of those waits is past its limit, and reconnecting the tunnels has not helped.
     #[serde(skip_serializing_if = "is_default")]
     pub is_stalled: bool,
+    /// A primary starts no backend, because its tenant's sessions hold all locks. That is no fault of the replica.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_lock_table_full: bool,
+    /// How long a primary's new backends have waited for its tenant's lock on a catalog. That is no fault either.
+    #[serde(skip_serializing_if = "is_default")]
+    pub catalog_lock_wait_ms: u64,
     /// Restarts have not repaired the replica. It keeps its data until the coordinator can spare that.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_rebuild: bool,
     /// The primaries at which this replica's base backup has failed twice in the same way.
     #[serde(skip_serializing_if = "is_default")]
     pub failed_sources: Vec<ReplicaId>,
+    /// In the last seconds, a client has used the database or waited for it at the replica's node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_clients: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

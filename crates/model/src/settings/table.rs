@@ -175,8 +175,8 @@ settings! {
     /// How often a restore is tested.
     ARCHIVE_PROOF_EVERY "archive_proof_every": Seconds(0, CENTURY_S) = "2592000", INHERITED, Backups;
 
-    /// Whether load is evened out without REBALANCE.
-    BALANCE "balance": Choice(&["automatic", "manual"]) = "manual", CLUSTER, Placement;
+    /// Whether load is evened out without REBALANCE. `primaries`, which new clusters begin with, only returns primaries to a node that is back.
+    BALANCE "balance": Choice(&["automatic", "primaries", "manual"]) = "manual", CLUSTER, Placement;
     /// Primaries or replicas by which a node must differ from its share.
     BALANCE_COUNT "balance_count": Integer(1, 100_000) = "3", CLUSTER, Placement;
     /// By how much its primaries must differ as well.

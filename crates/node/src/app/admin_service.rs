@@ -23,6 +23,7 @@ use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::{Gates, PoolRow, SessionControl};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
+use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_reconfig_agent::instance::{ParameterFault, Postgres};
@@ -36,7 +37,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// SHOW omits reports that take longer.
+/// SHOW omits reports that take longer, with the default timers.
 const REPORTS_DEADLINE: Duration = Duration::from_millis(500);
 const SUSPECT_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -74,6 +75,11 @@ pub type Reconnecter = Box<dyn Fn(DatabaseId) -> BoxFuture<'static, Vec<NodeId>>
 pub type PoolReporter = Box<dyn Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync>;
 
 impl AdminService {
+    fn reports_deadline(&self) -> Duration {
+        let timers = Timers::following(self.config.timings.suspect_after_ms);
+        REPORTS_DEADLINE + Duration::from_millis(timers.patience())
+    }
+
     pub(super) fn secret_rotation(&self) -> SecretRotation {
         SecretRotation { map: self.map.clone(), peers: self.peers.clone(), link: self.link.clone() }
     }
@@ -105,6 +111,10 @@ impl AdminContext for AdminService {
         self.map.read_barrier().await.inspect(|()| self.confirmed_ms.store(self.now_ms(), Ordering::Relaxed))
     }
 
+    async fn placement_turn(&self) -> Option<tokio::sync::OwnedMutexGuard<()>> {
+        self.map.placement_turn().await
+    }
+
     async fn lagging(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         self.map.lagging(nodes).await
     }
@@ -114,7 +124,7 @@ impl AdminContext for AdminService {
     }
 
     async fn reports(&self) -> Vec<ReplicaReport> {
-        collect_reports(self.peers.as_ref(), REPORTS_DEADLINE).await
+        collect_reports(self.peers.as_ref(), self.reports_deadline()).await
     }
 
     fn own_reports(&self) -> Vec<ReplicaReport> {
@@ -122,11 +132,11 @@ impl AdminContext for AdminService {
     }
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
-        ask_disks(self.peers.as_ref(), REPORTS_DEADLINE).await
+        ask_disks(self.peers.as_ref(), self.reports_deadline()).await
     }
 
     async fn capacities(&self) -> CapacityReports {
-        ask_capacities(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
+        ask_capacities(self.peers.as_ref(), &self.map(), self.reports_deadline()).await
     }
 
     async fn check_parameters(
@@ -141,22 +151,24 @@ impl AdminContext for AdminService {
     }
 
     async fn reports_by_node(&self) -> ReportsByNode {
-        ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await
+        ask_reports(self.peers.as_ref(), self.reports_deadline()).await
     }
 
     async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport> {
-        exchange::ask(&self.peers, &self.map(), with_databases, REPORTS_DEADLINE).await
+        exchange::ask(&self.peers, &self.map(), with_databases, self.reports_deadline()).await
     }
 
     async fn record_usage(&self) -> Vec<NodeId> {
-        exchange::record_usage(&self.peers, &self.map(), 2 * REPORTS_DEADLINE).await
+        exchange::record_usage(&self.peers, &self.map(), 2 * self.reports_deadline()).await
     }
 
     async fn reachability(&self) -> Reachability {
         let nodes =
             self.link.directory.addresses().into_iter().map(|(node, known)| (node, known.name)).collect();
-        let (answering, copies) =
-            tokio::join!(self.map.answering(REPORTS_DEADLINE), self.map.copies(REPORTS_DEADLINE));
+        let (answering, copies) = tokio::join!(
+            self.map.answering(self.reports_deadline()),
+            self.map.copies(self.reports_deadline())
+        );
         Reachability { nodes, answering, voters: self.map.voters(), copies }
     }
 

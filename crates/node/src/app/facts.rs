@@ -55,11 +55,11 @@ pub(super) fn add_users(users: &TenantUsers, facts: &mut Facts) {
 }
 
 /// For a cluster that was set up by hand, as `quorate init` does it for others. One that has had a server is not new.
-pub(super) async fn require_tls_of_new_cluster(map: &MapHandle, stop: &CancellationToken) {
+pub(super) async fn configure_new_cluster(map: &MapHandle, stop: &CancellationToken) {
     let is_due = |map: Arc<PartitionMap>| map.last_id == 0 && map.cluster_tls().is_none();
     while is_due(map.last_known())
         && !stop.is_cancelled()
-        && map.propose(isolation::new_cluster_tls()).await.is_err()
+        && map.propose(isolation::new_cluster_settings()).await.is_err()
     {
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -11,13 +11,13 @@ use crate::exit_record::ExitRecord;
 use crate::governor::machine;
 use crate::inspection::{
     Examination, IncomingInspection, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity,
-    ProbedLinks, Vitals,
+    NodeDiagnosis, ProbedLinks, Vitals,
 };
 use crate::metrics::MetricsPage;
 use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{InstanceRole, NodeId, ReplicaId};
+use quorate_model::{DiskState, InstanceRole, NodeId, ReplicaId};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::instance::Instance;
 use quorate_ring::port_check::{self, PortCheckNonce};
@@ -85,6 +85,10 @@ impl Inspectable for Inspector {
             IncomingInspection::Tasks { only_problems, reply } => reply.with(self.tasks(only_problems)),
             IncomingInspection::Links { reply } => reply.with(self.probe_links().await),
             IncomingInspection::Heartbeats { reply } => reply.with(heard_nodes(&self.operator.ring())),
+            IncomingInspection::Diagnosis { reply } => reply.with(self.diagnosis()),
+            IncomingInspection::Reaches { node, reply } => {
+                reply.with(self.operator.inspect(node, Inspection::Pauses).await.is_some())
+            }
             IncomingInspection::Files { reply } => reply.with(self.files().await),
             IncomingInspection::Pauses { reply } => reply.with(
                 self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
@@ -120,6 +124,15 @@ impl Inspector {
         report
     }
 
+    fn diagnosis(&self) -> NodeDiagnosis {
+        let Some(parts) = self.operator.serving.get() else { return NodeDiagnosis::default() };
+        NodeDiagnosis {
+            verdicts: Arc::unwrap_or_clone(parts.agent.verdicts()),
+            slow_databases: parts.agent.slow_databases(),
+            stuck_standbys: parts.agent.stuck_standbys(),
+        }
+    }
+
     fn instances(&self) -> Vec<Instance> {
         self.operator.serving.get().map(|parts| parts.agent.instances()).unwrap_or_default()
     }
@@ -139,7 +152,9 @@ impl Inspector {
                 .zip(machine::cpu_ticks())
                 .and_then(|(before, now)| machine::cpu_percent(before, now)),
             memory: machine::memory(),
-            disk: replica_disk(&self.disks.reports()).map(|disk| (disk.free_bytes, disk.total_bytes)),
+            disk: replica_disk(&self.disks.reports())
+                .filter(|disk| !matches!(disk.state, DiskState::Failing(_)))
+                .map(|disk| (disk.free_bytes, disk.total_bytes)),
             shared_memory: machine::shared_memory(),
             unix_ms: unix_ms(),
         }

@@ -317,7 +317,7 @@ impl App {
         };
         let usage = governor::start(governed, &stop);
         if is_new {
-            facts::require_tls_of_new_cluster(map, &stop).await;
+            facts::configure_new_cluster(map, &stop).await;
         }
         facts::register(map, node, facts, (postgres, plan.secrets, users), &stop).await;
         majors::task(map.clone(), node, agent.clone(), &stop).spawn();
@@ -378,6 +378,11 @@ impl App {
             geo: self.operator.geo.clone(),
         };
         sleeper.task(&stop).spawn();
+        let sessions = proxy.session_control();
+        agent.check_sessions_by(Box::new(move |database| {
+            let sessions = sessions.clone();
+            Box::pin(async move { sessions.pinned_session(database).await })
+        }));
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
             agent,

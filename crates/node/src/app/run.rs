@@ -68,6 +68,7 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
     let has_signal = CancellationToken::new();
     let signals = cancel_on_signals([has_signal.clone(), leave.clone()], stop.clone())?;
     Task::new("node.handle_signals").woken_by("signal").critical_until_done(signals).spawn();
+    telemetry::log_check_task().spawn();
     let started = tokio::time::Instant::now();
     let metrics =
         Arc::new(MetricsPage { recorded: telemetry::init_metrics()?, databases: Default::default() });
@@ -172,6 +173,7 @@ async fn run_until_stopped(config: Config, first_database: Option<FirstDatabase>
         if let Some(parts) = operator.serving.get() {
             let (agent, gates, sessions) = (parts.agent.clone(), parts.gates.clone(), parts.sessions.clone());
             let databases = DatabaseMetrics::new(operator.clone(), agent, gates, sessions);
+            databases.usage.get_or_init(|| parts.usage.clone());
             databases.start(&stop);
             metrics.databases.get_or_init(|| databases);
         }

@@ -9,23 +9,19 @@ use std::collections::BTreeMap;
 pub const AVAILABILITY: &str = "quorate_availability_ratio";
 /// This month's availability of the database with the lowest.
 pub const LOWEST_AVAILABILITY: &str = "quorate_lowest_availability_ratio";
-/// This month's availability of each of the first 100 servers that this daemon has seen. NaN after a drop.
-pub const SERVER_AVAILABILITY: &str = "quorate_server_availability_ratio";
-/// This month's availability of each of the first 100 databases that this daemon has seen. NaN after a drop.
-pub const DATABASE_AVAILABILITY: &str = "quorate_database_availability_ratio";
 /// Interruptions in this month, over all databases.
 pub const INTERRUPTIONS: &str = "quorate_interruptions";
 /// Databases with an interruption that has not ended.
 pub const INTERRUPTED: &str = "quorate_databases_interrupted";
 
-/// The recorder never forgets a series, so their number is bounded over the daemon's life.
+/// Every node serves these series, so only the oldest servers and databases have one.
 pub const MAX_SERIES: usize = 100;
 
 /// The series by name, with their values.
 #[derive(Default)]
 pub struct AvailabilityGauges {
-    pub(super) servers: BTreeMap<String, f64>,
-    pub(super) databases: BTreeMap<String, f64>,
+    pub servers: BTreeMap<String, f64>,
+    pub databases: BTreeMap<String, f64>,
 }
 
 impl AvailabilityGauges {
@@ -34,7 +30,7 @@ impl AvailabilityGauges {
         if !availability.is_measured() {
             return;
         }
-        self.servers.values_mut().chain(self.databases.values_mut()).for_each(|ratio| *ratio = f64::NAN);
+        *self = AvailabilityGauges::default();
         let mut servers: BTreeMap<_, _> =
             map.servers.keys().map(|id| (*id, availability.dropped_figures(*id, month))).collect();
         let (mut lowest, mut interrupted) = (1.0, 0u32);
@@ -57,17 +53,11 @@ impl AvailabilityGauges {
         gauge!(LOWEST_AVAILABILITY).set(lowest);
         gauge!(INTERRUPTIONS).set(all.down.interruptions as f64);
         gauge!(INTERRUPTED).set(interrupted);
-        for (name, ratio) in &self.servers {
-            gauge!(SERVER_AVAILABILITY, "server" => name.clone()).set(*ratio);
-        }
-        for (name, ratio) in &self.databases {
-            gauge!(DATABASE_AVAILABILITY, "database" => name.clone()).set(*ratio);
-        }
     }
 }
 
 fn set(series: &mut BTreeMap<String, f64>, name: String, ratio: f64) {
-    if series.len() < MAX_SERIES || series.contains_key(&name) {
+    if series.len() < MAX_SERIES {
         series.insert(name, ratio);
     }
 }

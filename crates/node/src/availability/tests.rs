@@ -329,7 +329,7 @@ fn a_faulty_node_whose_map_stopped_in_an_election_records_nothing() {
 }
 
 #[test]
-fn series_are_bounded_and_those_of_dropped_databases_have_no_value() {
+fn series_are_bounded_and_those_of_dropped_databases_end() {
     let (mut world, mut gauges) = (World::new(), AvailabilityGauges::default());
     (0..MAX_SERIES + 5).for_each(|number| _ = create(&mut world.map, &format!("d{number}")));
     gauges.observe(&world.map, 1_000);
@@ -337,5 +337,5 @@ fn series_are_bounded_and_those_of_dropped_databases_have_no_value() {
     world.map.apply(Command::DropDatabase { server: "s".into(), name: "app".into(), now_ms: 1_000 }).unwrap();
     gauges.observe(&world.map, 2_000);
     assert_eq!(gauges.databases.len(), MAX_SERIES);
-    assert!(gauges.databases["s.app"].is_nan());
+    assert!(!gauges.databases.contains_key("s.app"));
 }

@@ -7,17 +7,20 @@ mod named;
 
 use super::exposition::{Exposition, SeriesSpec};
 use super::postgres::PostgresPage;
+use super::tenants;
 use crate::admin::AdminContext;
+use crate::availability::gauges::AvailabilityGauges;
 use metrics::gauge;
 use named::NamedTraffic;
 use parking_lot::Mutex;
+use quorate_governor::UsageMeter;
 use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap, ReplicaState};
 use quorate_proxy::{Gates, SessionControl, TRANSACTION_BOUNDS_US};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::PrimaryFigures;
 use quorate_tasks::{NextRun, Task, TaskResult, progress, waiting};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -27,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 const HEARTBEAT_LATE: &str = "quorate_heartbeat_late_seconds";
 
 const SAMPLE: Duration = Duration::from_millis(250);
+const AVAILABILITY_SAMPLE: Duration = Duration::from_secs(5);
 const LATE_SAMPLES: usize = 240;
 /// Primaries are asked for their figures after a scrape, and at most this often.
 const FIGURES_PAUSE: Duration = Duration::from_secs(10);
@@ -169,10 +173,12 @@ pub struct DatabaseMetrics {
     gates: Arc<Gates>,
     sessions: SessionControl,
     open_for: Mutex<BTreeMap<DatabaseId, Duration>>,
-    figures: Mutex<BTreeMap<DatabaseId, PrimaryFigures>>,
+    figures: Mutex<BTreeMap<DatabaseId, (PrimaryFigures, std::time::Instant)>>,
     scraped: Notify,
     traffic: Mutex<NamedTraffic>,
     postgres: PostgresPage,
+    availability: Mutex<AvailabilityGauges>,
+    pub(crate) usage: OnceLock<Arc<UsageMeter>>,
 }
 
 impl DatabaseMetrics {
@@ -193,6 +199,8 @@ impl DatabaseMetrics {
             scraped,
             traffic,
             postgres,
+            availability: Mutex::default(),
+            usage: OnceLock::new(),
         })
     }
 
@@ -202,6 +210,14 @@ impl DatabaseMetrics {
             .until(stop)
             .repeat((self.clone(), VecDeque::new(), Instant::now()), |(metrics, late, sampled)| {
                 Box::pin(metrics.sample(late, sampled))
+            })
+            .spawn();
+        Task::new("metrics.observe_availability")
+            .every(AVAILABILITY_SAMPLE)
+            .until(stop)
+            .repeat(self.clone(), |metrics| {
+                metrics.availability.lock().observe(&metrics.context.map(), metrics.context.now_ms());
+                Box::pin(async { Ok(NextRun::OnTrigger) })
             })
             .spawn();
         Task::new("metrics.query_primaries")
@@ -242,7 +258,12 @@ impl DatabaseMetrics {
         waiting("a scrape", self.scraped.notified()).await;
         let mut figures = BTreeMap::new();
         for instance in self.agent.instances().iter().filter(|instance| self.is_open(instance.database())) {
-            figures.extend(instance.primary_figures().await.ok().map(|found| (instance.database(), found)));
+            let known = self.figures.lock().get(&instance.database()).copied();
+            let found = match known.filter(|(_, at)| instance.is_idle() && *at > instance.last_use()) {
+                Some((known, at)) => Some((PrimaryFigures { commit_wait_s: None, ..known }, at)),
+                None => instance.primary_figures().await.ok().map(|found| (found, std::time::Instant::now())),
+            };
+            figures.extend(found.map(|found| (instance.database(), found)));
             progress();
         }
         *self.figures.lock() = figures;
@@ -255,6 +276,12 @@ impl DatabaseMetrics {
         self.add_states(&map, &mut page);
         self.add_traffic(&map, &mut page);
         self.add_regions(&map, &mut page);
+        tenants::add_availability(&mut page, &self.availability.lock());
+        for (id, figures) in self.usage.get().map(|usage| usage.throttle_figures()).unwrap_or_default() {
+            if let Some(database) = map.databases.get(&id) {
+                tenants::add_throttling(&mut page, labels(&map, database), figures);
+            }
+        }
         page.into_text()
     }
 
@@ -330,7 +357,7 @@ impl DatabaseMetrics {
                     page.add(&SLOT_LOST, &labels, u8::from(slot.lost.is_some()));
                 }
             }
-            if let Some(figures) = figures.get(&database.id).filter(|_| is_open) {
+            if let Some((figures, _)) = figures.get(&database.id).filter(|_| is_open) {
                 page.add(&ID_AGE, &labels, figures.transaction_id_age);
                 figures.commit_wait_s.inspect(|seconds| page.add(&COMMIT_WAIT, &labels, seconds));
             }

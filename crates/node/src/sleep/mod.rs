@@ -192,12 +192,7 @@ impl Sleeper {
         if let Some(work) = instance.running_work().await.map_err(|error| error.to_string())? {
             return Err(work);
         }
-        if gate.sessions() > 0 {
-            let (movable, pinned) = self.sessions.movable(id).await;
-            let unknown = (movable < gate.sessions())
-                .then(|| "a session of the other region, or of a silent node".to_owned());
-            pinned.map(|state| format!("a session with {state}")).or(unknown).map_or(Ok(()), Err)?;
-        }
+        self.sessions.pinned_session(id).await.map_or(Ok(()), Err)?;
         // A statement that will switch the database over names these tables without waking it.
         let tables = match instance.unlogged_tables(&database.name).await {
             Ok(tables) if tables.is_empty() => NO_TABLES.to_owned(),

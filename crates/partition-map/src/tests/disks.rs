@@ -25,6 +25,7 @@ async fn a_failed_write_outside_raft_reopens_the_copy_too() {
     cluster.disk(NodeId(1)).fail(Some("no space left on device".to_owned()));
     cluster.restart(NodeId(2)).await;
     until("the failure is noticed", || has_fault(&cluster, 1)).await;
+    assert!(cluster.map(NodeId(1)).applied_index().is_some(), "the verdicts need the index of a failed map");
     assert_eq!(cluster.map(NodeId(1)).leadership().borrow().leader, None);
     cluster.disk(NodeId(1)).fail(None);
     cluster.leader().await;

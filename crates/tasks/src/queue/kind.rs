@@ -27,6 +27,8 @@ pub enum WorkKind {
     Seed,
     /// The preparation of a primary for sleep.
     Sleep,
+    /// The image for new databases, or its spare copies.
+    Image,
     /// The base backup of a database that has no usable one.
     FirstBackup,
     /// The listing and pruning of an archive.
@@ -62,6 +64,14 @@ impl WorkLimits {
         }
     }
 
+    /// How long work keeps its place if it begins while `running` others of its kind go on. On an overloaded machine
+    /// all of them overrun, and turns of a fixed length would admit work faster than it ends.
+    pub(super) fn turn_for(self, kind: WorkKind, running: usize) -> Option<Duration> {
+        const MOST_TURNS: usize = 8;
+        let turns = (1 + running / self.short_places()).min(MOST_TURNS);
+        kind.shortest_turn().map(|turn| turn * turns as u32)
+    }
+
     /// How much work of this kind may run at once, with or without a place.
     pub(super) fn most_of(self, kind: WorkKind) -> usize {
         use WorkKind::*;
@@ -73,13 +83,13 @@ impl WorkLimits {
             Sleep => 8,
             Seed | FirstBackup | Survey => 2,
             // All proofs of a node use one directory.
-            Backup | Proof | Scrub => 1,
+            Image | Backup | Proof | Scrub => 1,
         }
     }
 }
 
 impl WorkKind {
-    pub const ALL: [WorkKind; 18] = {
+    pub const ALL: [WorkKind; 19] = {
         use WorkKind::*;
         [
             QuorumStart,
@@ -94,6 +104,7 @@ impl WorkKind {
             Rebuild,
             Seed,
             Sleep,
+            Image,
             FirstBackup,
             Survey,
             Backup,
@@ -117,6 +128,7 @@ impl WorkKind {
             WorkKind::Rebuild => "rebuild",
             WorkKind::Seed => "seed",
             WorkKind::Sleep => "sleep",
+            WorkKind::Image => "image",
             WorkKind::FirstBackup => "first_backup",
             WorkKind::Survey => "survey",
             WorkKind::Backup => "backup",
@@ -126,22 +138,22 @@ impl WorkKind {
         }
     }
 
-    /// Short work that takes longer than this, such as a start that replays WAL, gives up its place and goes on.
-    /// Long work keeps its place.
-    pub(super) fn longest_turn(self) -> Option<Duration> {
+    /// Short work that outlasts its [turn](WorkLimits::turn_for), such as a start that replays WAL, gives up its place
+    /// and goes on. Long work keeps its place.
+    fn shortest_turn(self) -> Option<Duration> {
         use WorkKind::*;
         match self {
             Sleep => Some(Duration::from_millis(100)),
             QuorumStart | Start => Some(Duration::from_millis(500)),
             Wake | Rewind => Some(Duration::from_secs(2)),
             CreationCopy | Creation => Some(Duration::from_secs(5)),
-            QuorumCopy | Template | Restore | Rebuild | Seed | FirstBackup | Survey | Backup | Proof
-            | Check | Scrub => None,
+            QuorumCopy | Template | Restore | Rebuild | Seed | Image | FirstBackup | Survey | Backup
+            | Proof | Check | Scrub => None,
         }
     }
 
     pub(super) fn is_long(self) -> bool {
-        self.longest_turn().is_none()
+        self.shortest_turn().is_none()
     }
 
     /// Whether a place that `other` holds counts against this kind. Running work is never interrupted, so the
@@ -158,7 +170,7 @@ impl WorkKind {
         use WorkKind::*;
         Duration::from_secs(match self {
             QuorumStart | QuorumCopy | Wake | Template | Restore => 0,
-            CreationCopy | Creation | Start | Rewind | Rebuild | Sleep => 2,
+            CreationCopy | Creation | Start | Rewind | Rebuild | Sleep | Image => 2,
             Seed | FirstBackup | Survey | Backup | Proof | Check => 60,
             Scrub => 600,
         })

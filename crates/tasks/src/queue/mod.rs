@@ -83,9 +83,18 @@ impl WorkQueue {
 
     /// Joins the queue. If the ticket has to wait, `on_admission` is notified when the work may begin.
     pub fn submit(&self, kind: WorkKind, on_admission: Arc<Notify>) -> Result<WorkTicket, WorkQueueFull> {
+        self.submit_ranked(kind, 0, on_admission)
+    }
+
+    fn submit_ranked(
+        &self,
+        kind: WorkKind,
+        rank: u64,
+        on_admission: Arc<Notify>,
+    ) -> Result<WorkTicket, WorkQueueFull> {
         let mut state = self.0.lock();
         let now = state.began.elapsed();
-        let number = state.schedule.add(kind, now).ok_or(WorkQueueFull(kind))?;
+        let number = state.schedule.add(kind, rank, now).ok_or(WorkQueueFull(kind))?;
         if !state.admit(now).contains(&number) {
             state.waiters.insert(number, on_admission.clone());
         }
@@ -95,19 +104,20 @@ impl WorkQueue {
 
     /// Waits for a place, and is refused if the queue is full.
     pub async fn try_enter(&self, kind: WorkKind) -> Result<WorkTicket, WorkQueueFull> {
-        let ticket = self.submit(kind, Arc::default())?;
-        while !ticket.is_admitted() {
-            waiting(WAIT_REASON, ticket.on_admission.notified()).await;
-        }
-        Ok(ticket)
+        Ok(self.submit(kind, Arc::default())?.admitted().await)
     }
 
     /// Waits for a place, for work that stays due: it asks again while the queue is full.
     pub async fn enter(&self, kind: WorkKind) -> WorkTicket {
+        self.enter_ranked(kind, 0).await
+    }
+
+    /// Like [`enter`](WorkQueue::enter), but ahead of the kind's work with a higher rank. So all nodes can keep one order.
+    pub async fn enter_ranked(&self, kind: WorkKind, rank: u64) -> WorkTicket {
         let mut backoff = WHILE_FULL;
         loop {
-            match self.try_enter(kind).await {
-                Ok(ticket) => return ticket,
+            match self.submit_ranked(kind, rank, Arc::default()) {
+                Ok(ticket) => return ticket.admitted().await,
                 Err(_) => waiting(WAIT_REASON, backoff.wait()).await,
             }
         }
@@ -141,6 +151,13 @@ impl WorkTicket {
 
     pub fn is_admitted(&self) -> bool {
         !self.queue.0.lock().waiters.contains_key(&self.number)
+    }
+
+    async fn admitted(self) -> WorkTicket {
+        while !self.is_admitted() {
+            waiting(WAIT_REASON, self.on_admission.notified()).await;
+        }
+        self
     }
 }
 

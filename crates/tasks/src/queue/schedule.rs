@@ -16,11 +16,17 @@ pub struct WorkLoad {
     pub longest_wait: Duration,
 }
 
-/// The work of one kind, by ticket number, with the time since which it waits or runs.
+struct WaitingWork {
+    since: Duration,
+    rank: u64,
+}
+
+/// The work of one kind, by ticket number.
 #[derive(Default)]
 struct Line {
-    waiting: BTreeMap<u64, Duration>,
-    running: BTreeMap<u64, Duration>,
+    waiting: BTreeMap<u64, WaitingWork>,
+    /// When it gives up its place. Long work never does.
+    running: BTreeMap<u64, Option<Duration>>,
 }
 
 #[derive(Default)]
@@ -30,25 +36,22 @@ pub(super) struct WorkSchedule {
 }
 
 impl Line {
-    fn places_held(&self, kind: WorkKind, now: Duration) -> usize {
-        self.running
-            .values()
-            .filter(|since| kind.longest_turn().is_none_or(|turn| now < **since + turn))
-            .count()
+    fn places_held(&self, now: Duration) -> usize {
+        self.running.values().filter(|turn_end| turn_end.is_none_or(|end| now < end)).count()
     }
 
     fn waiting_since(&self) -> Option<Duration> {
-        self.waiting.values().next().copied()
+        self.waiting.values().next().map(|work| work.since)
     }
 }
 
 impl WorkSchedule {
-    /// Returns the ticket's number, or `None` if the line is full.
-    pub fn add(&mut self, kind: WorkKind, now: Duration) -> Option<u64> {
+    /// Returns the ticket's number, or `None` if the line is full. The lowest rank of a line begins first.
+    pub fn add(&mut self, kind: WorkKind, rank: u64, now: Duration) -> Option<u64> {
         let line = self.lines.entry(kind).or_default();
         (line.waiting.len() < MAX_WAITING_WORK).then(|| {
             self.last_number += 1;
-            line.waiting.insert(self.last_number, now);
+            line.waiting.insert(self.last_number, WaitingWork { since: now, rank });
             self.last_number
         })
     }
@@ -63,16 +66,18 @@ impl WorkSchedule {
     pub fn admit_next(&mut self, limits: WorkLimits, now: Duration) -> Option<u64> {
         let (&kind, _) = self.lines.iter().find(|(kind, line)| self.may_begin(**kind, line, limits, now))?;
         let line = self.lines.get_mut(&kind)?;
-        let (number, _) = line.waiting.pop_first()?;
-        line.running.insert(number, now);
+        let (&number, _) = line.waiting.iter().min_by_key(|(_, work)| work.rank)?;
+        line.waiting.remove(&number);
+        let turn = limits.turn_for(kind, line.running.len());
+        line.running.insert(number, turn.map(|turn| now + turn));
         Some(number)
     }
 
     fn may_begin(&self, kind: WorkKind, line: &Line, limits: WorkLimits, now: Duration) -> bool {
         let Some(since) = line.waiting_since() else { return false };
         let rivals = self.lines.iter().filter(|(other, _)| kind.waits_for(**other));
-        let taken: usize = rivals.map(|(other, line)| line.places_held(*other, now)).sum();
-        let is_starving = line.places_held(kind, now) == 0 && now >= since + kind.patience();
+        let taken: usize = rivals.map(|(_, line)| line.places_held(now)).sum();
+        let is_starving = line.places_held(now) == 0 && now >= since + kind.patience();
         line.running.len() < limits.most_of(kind) && (taken < limits.places_for(kind) || is_starving)
     }
 
@@ -80,8 +85,7 @@ impl WorkSchedule {
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         self.lines.values().find_map(Line::waiting_since)?;
         let moments = self.lines.iter().flat_map(|(kind, line)| {
-            let turn_ends =
-                line.running.values().filter_map(move |since| Some(*since + kind.longest_turn()?));
+            let turn_ends = line.running.values().flatten().copied();
             turn_ends.chain(line.waiting_since().map(|since| since + kind.patience()))
         });
         moments.filter(|moment| *moment > now).min()

@@ -16,6 +16,7 @@ struct Trial {
     schedule: WorkSchedule,
     now: Duration,
     waiting: BTreeMap<u64, (WorkKind, Duration)>,
+    /// With the end of each turn.
     running: BTreeMap<u64, (WorkKind, Duration)>,
 }
 
@@ -39,18 +40,19 @@ impl Trial {
     }
 
     fn places_held(&self, by: impl Fn(WorkKind) -> bool) -> usize {
-        let holds = |(kind, since): &&(WorkKind, Duration)| {
-            by(*kind) && kind.longest_turn().is_none_or(|turn| self.now < *since + turn)
-        };
-        self.running.values().filter(holds).count()
+        self.running.values().filter(|(kind, turn_end)| by(*kind) && self.now < *turn_end).count()
+    }
+
+    fn running_of(&self, kind: WorkKind) -> usize {
+        self.running.values().filter(|(other, _)| *other == kind).count()
     }
 
     fn is_at_limit(&self, kind: WorkKind) -> bool {
-        self.running.values().filter(|(other, _)| *other == kind).count() >= self.limits.most_of(kind)
+        self.running_of(kind) >= self.limits.most_of(kind)
     }
 
     fn add(&mut self, kind: WorkKind) -> u64 {
-        let number = self.schedule.add(kind, self.now).unwrap();
+        let number = self.schedule.add(kind, 0, self.now).unwrap();
         self.waiting.insert(number, (kind, self.now));
         number
     }
@@ -82,7 +84,8 @@ impl Trial {
                 });
                 assert_eq!(passed, None, "seed {seed}: {kind:?} went first");
             }
-            self.running.insert(number, (kind, self.now));
+            let turn = self.limits.turn_for(kind, self.running_of(kind));
+            self.running.insert(number, (kind, turn.map_or(Duration::MAX, |turn| self.now + turn)));
         }
         for kind in WorkKind::ALL.into_iter().filter(|kind| !self.is_at_limit(*kind)) {
             let Some((_, since)) = self.waiting.values().find(|(other, _)| *other == kind) else { continue };
@@ -151,6 +154,40 @@ fn no_kind_starves_behind_work_that_keeps_coming_and_never_ends() {
             trial.end(number);
         }
     }
+}
+
+#[test]
+fn starts_that_slow_each_other_down_do_not_pile_up() {
+    const TICK_MS: u64 = 10;
+    let mut schedule = WorkSchedule::default();
+    for _ in 0..200 {
+        schedule.add(QuorumStart, 0, Duration::ZERO).unwrap();
+    }
+    // Each start needs the whole machine for half a second, and gets an equal share.
+    let mut work_left_ms = BTreeMap::new();
+    let mut most_at_once = 0;
+    for now in (0..).map(|tick| Duration::from_millis(tick * TICK_MS)) {
+        work_left_ms
+            .extend(std::iter::from_fn(|| schedule.admit_next(LIMITS, now)).map(|number| (number, 500.0)));
+        if work_left_ms.is_empty() {
+            break;
+        }
+        most_at_once = most_at_once.max(work_left_ms.len());
+        let share_ms = TICK_MS as f64 / work_left_ms.len() as f64;
+        work_left_ms.values_mut().for_each(|left_ms| *left_ms -= share_ms);
+        for (number, _) in work_left_ms.extract_if(.., |_, left_ms| *left_ms <= 0.0) {
+            schedule.remove(QuorumStart, number);
+        }
+    }
+    assert!(most_at_once <= 6, "{most_at_once}");
+}
+
+#[test]
+fn the_lowest_rank_begins_first_and_equal_ranks_keep_their_order() {
+    let mut schedule = WorkSchedule::default();
+    let [high, low, also_low] = [9, 2, 2].map(|rank| schedule.add(Start, rank, Duration::ZERO));
+    let admitted = [0, 0, 1].map(|seconds| schedule.admit_next(LIMITS, Duration::from_secs(seconds)));
+    assert_eq!(admitted, [low, also_low, high]);
 }
 
 fn submit(queue: &WorkQueue, kind: WorkKind) -> WorkTicket {

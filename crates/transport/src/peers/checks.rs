@@ -45,9 +45,12 @@ impl Peers {
     }
 
     pub(crate) async fn replace_silent(&self, to: NodeId, deadline: Duration) {
-        if let Ok(link) = self.link(to) {
-            link.renew();
-        }
-        self.stream_pool.break_silent(to, deadline).await;
+        let former = self.link(to).ok().and_then(|link| link.renew());
+        let calls = async {
+            if let Some(former) = former {
+                former.break_if_silent(deadline).await;
+            }
+        };
+        tokio::join!(calls, self.stream_pool.break_silent(to, deadline));
     }
 }

@@ -53,7 +53,9 @@ async fn only_silent_connections_lose_their_streams() {
     one.ask(N2, b"before").await.unwrap();
 
     forget.send_replace(());
-    one.peers.replace_connections(N2, SECOND / 10).await;
+    let replacing = one.peers.replace_connections(N2, SECOND / 10);
+    let (in_flight, ()) = futures::future::join(one.ask(N2, b"lost"), replacing).await;
+    assert!(matches!(in_flight, Err(CallError::Unreachable(_))));
     assert_eq!(stream.read_u8().await.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
     one.ask(N2, b"after").await.unwrap();
     let mut stream = one.peers.open_shared(N2, StreamKind::Tunnel, Bytes::new(), LONG).await.unwrap();

@@ -3,9 +3,12 @@
 //! The steps of an order follow `quorate_reconfig_agent::agent`. Where another order can interleave, they are
 //! separate steps of the model too.
 
+use super::bounds::WriteBounds;
 use super::lease;
 use super::postgres::{ModelInstance, ModelMode, ModelSyncNames, ModelWalSender, WalEntry};
-use super::state::{ModelMap, ModelReplica, OrderInProgress, OrderKey, WritesState, empty_sync_names};
+use super::state::{
+    ModelMap, ModelReplica, ModelRewind, OrderInProgress, OrderKey, WritesState, empty_sync_names,
+};
 use crate::decisions::Mutation;
 use crate::property;
 use quorate_model::position::{Relation, relate};
@@ -70,11 +73,15 @@ pub fn execute(state: &mut WritesState, letter: OrderKey, what: OrderAction) -> 
             return refused.map(Err);
         }
         OrderAction::Open => return Some(open(state, id, epoch)),
-        OrderAction::Checkpoint | OrderAction::CheckTransactions { .. } => {
+        OrderAction::Checkpoint
+        | OrderAction::CheckTransactions { .. }
+        | OrderAction::CheckHarmless { .. } => {
             replica.fencing.check_epoch(id, epoch).map(|()| OrderReply::Done)
         }
         OrderAction::PrepareSource => replica.fencing.check_leading(id, epoch).map(|()| OrderReply::Done),
-        OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
+        OrderAction::Retire { .. }
+        | OrderAction::RetireIfDrained { .. }
+        | OrderAction::RetireIfHarmless { .. } => {
             return Some(retire(state, id, epoch));
         }
         OrderAction::Sleep => return Some(sleep(state, id, epoch)),
@@ -401,7 +408,7 @@ pub fn holds_row(state: &WritesState, configuration: &Configuration, epoch: Epoc
 }
 
 /// One pass of the reconciler over a running instance.
-pub fn reconcile(state: &mut WritesState, id: ReplicaId, rewinds: bool) {
+pub fn reconcile(state: &mut WritesState, id: ReplicaId, bounds: &WriteBounds) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let map = state.map_at(replica.node).clone();
     let Some(database) = map.database() else { return };
@@ -414,9 +421,10 @@ pub fn reconcile(state: &mut WritesState, id: ReplicaId, rewinds: bool) {
     lease::recompute(state, id);
     let duty = state.replicas[&id].fencing.next_task(id, database);
     if let ReplicaTask::Rewind(route) = &duty
-        && rewinds
+        && bounds.rewinds
+        && !state.replicas[&id].has_given_up_rewinds
     {
-        return rewind(state, id, route);
+        return rewind(state, id, route, bounds.undoes_rewinds && database.members().contains(&id));
     }
     let Some(replica) = state.replica(id) else { return };
     match duty {
@@ -446,24 +454,61 @@ fn discard(state: &mut WritesState, id: ReplicaId, map: &ModelMap) {
     }
 }
 
-/// pg_rewind: discards WAL that the primary lacks. The real tool also copies some of the primary's WAL; the
-/// model copies none, which maximises the time that the replica is below its floor.
-fn rewind(state: &mut WritesState, id: ReplicaId, from: &Route) {
-    let Some(source) = state.replicas.get(&from.primary).filter(|p| state.is_on(p)) else { return };
+/// The WAL of a rewind's source, if that runs and admits the replica.
+fn source_log(state: &WritesState, id: ReplicaId, from: &Route) -> Option<Vec<WalEntry>> {
+    let source = state.replicas.get(&from.primary).filter(|p| state.is_on(p))?;
     let admits = source.upstream.as_ref().is_some_and(|a| a.term == from.epoch && a.allowed.contains(&id));
-    if !source.is_primary() || !admits {
-        return;
-    }
-    let source = source.instance.log.clone();
+    (source.is_primary() && admits).then(|| source.instance.log.clone())
+}
+
+/// pg_rewind: discards WAL that the primary lacks. The real tool also copies some of the primary's WAL; this
+/// step copies none, which maximises the time that the replica is below its floor.
+fn rewind(state: &mut WritesState, id: ReplicaId, from: &Route, is_reversible: bool) {
+    let Some(source) = source_log(state, id, from) else { return };
     let Some(replica) = state.replica(id) else { return };
+    if is_reversible {
+        let original = replica.instance.log.clone();
+        replica.rewind = Some(Box::new(ModelRewind { from: from.clone(), original }));
+        replica.instance.stop();
+        replica.fencing.run = RunState::Rewinding;
+    } else {
+        replica.instance.mode = ModelMode::Standby;
+        replica.fencing.started();
+    }
     let same = replica.instance.log.iter().zip(&source).take_while(|(own, its)| own == its).count();
     replica.discard(same);
-    replica.instance.mode = ModelMode::Standby;
-    replica.fencing.started();
+}
+
+/// A rewound instance is consistent once it has its source's WAL. After a fence, a power loss or the loss of the
+/// source, the former data is put back instead (safety:repair-before-open).
+fn finish_or_undo_rewind(state: &mut WritesState, id: ReplicaId, bounds: &WriteBounds) {
+    let Some(begun) = state.replica(id).and_then(|replica| replica.rewind.take()) else { return };
+    let ModelRewind { from, original } = *begun;
+    let source = source_log(state, id, &from).filter(|_| !bounds.fails_rewinds);
+    let Some(replica) = state.replica(id) else { return };
+    let is_rewinding = replica.fencing.run == RunState::Rewinding;
+    match source {
+        Some(log) if is_rewinding && replica.fencing.check_epoch(id, from.epoch).is_ok() => {
+            replica.instance.log = log;
+            replica.instance.mode = ModelMode::Standby;
+            replica.fencing.started();
+        }
+        _ if replica.mutation == Mutation::KeepsNoOriginal => lose(replica),
+        _ => {
+            replica.instance.log = original;
+            // A restarted daemon does not know that the WAL is divergent.
+            if is_rewinding {
+                replica.fencing.run = RunState::Divergent;
+                replica.has_given_up_rewinds =
+                    bounds.fails_rewinds && replica.mutation != Mutation::RetriesRewinds;
+            }
+        }
+    }
+    replica.grew();
 }
 
 /// The reconciler starts a stopped instance: as a standby, unless it wakes as the primary.
-pub fn start(state: &mut WritesState, id: ReplicaId) {
+pub fn start(state: &mut WritesState, id: ReplicaId, bounds: &WriteBounds) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let map = state.map_at(replica.node).clone();
     let Some(database) = map.database() else { return };
@@ -477,6 +522,9 @@ pub fn start(state: &mut WritesState, id: ReplicaId) {
     let Some(replica) = state.replica(id) else { return };
     if !replica.fencing.may_be_started(database) || replica.fencing.retired && switching {
         return;
+    }
+    if replica.rewind.is_some() {
+        return finish_or_undo_rewind(state, id, bounds);
     }
     replica.fencing.retired = false;
     replica.downstream = None;
@@ -548,6 +596,7 @@ pub fn power_off(replica: &mut ModelReplica) {
         work: replica.work.iter().map(|work| OrderInProgress::Lost { letter: work.letter() }).collect(),
         led: replica.led,
         floor: replica.floor,
+        rewind: replica.rewind.clone(),
         file: replica.file.clone(),
         slept_in: replica.slept_in,
         mutation: replica.mutation,

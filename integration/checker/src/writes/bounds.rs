@@ -65,6 +65,10 @@ pub struct WriteBounds {
     pub kinds: BTreeSet<ModelFault>,
     /// Whether divergent replicas are rewound. Rebuilding them instead saves states.
     pub rewinds: bool,
+    /// Whether a member's rewind takes two steps, and is undone if it cannot finish. A single step saves states.
+    pub undoes_rewinds: bool,
+    /// Whether every such rewind fails. The node gives up after the first failure, where the daemon tries again.
+    pub fails_rewinds: bool,
     /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
     pub quorum_lost: bool,
     /// Replicas whose nodes receive no orders or map updates. They still reach each other.

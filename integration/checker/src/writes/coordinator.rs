@@ -207,6 +207,7 @@ fn report(
     report.gate = replica.gate;
     report.details.sleep_offer = replica.offers_sleep.then(Default::default);
     report.details.is_stalled = bounds.stalls && replica.fencing.leading == Some(Epoch::new(0, 1, 0));
+    report.details.needs_rebuild = replica.has_given_up_rewinds && report.run == RunState::Divergent;
     if bounds.stuck == Some(id) {
         report.run = RunState::Hung;
         report.details.needs_rebuild = true;
@@ -304,6 +305,7 @@ pub fn answer(state: &mut WritesState, letter: OrderKey, outcome: Result<OrderRe
         progress.on_reply(letter.kind, letter.replica, letter.epoch, outcome, EARLY, retry);
         for failure in progress.failures.values_mut() {
             failure.count = failure.count.min(FAILURES_COUNTED);
+            failure.retry_at_ms = failure.retry_at_ms.min(EARLY + retry);
             failure.last = agent::failure();
         }
     };

@@ -7,6 +7,7 @@
 pub mod agent;
 mod bounds;
 pub mod coordinator;
+pub mod goals;
 pub mod heal;
 mod initial;
 pub mod invariants;
@@ -82,6 +83,7 @@ pub struct WritesModel {
     pub healed: Arc<AtomicU64>,
     /// Steps taken before the initial state: see [`crate::prologue`].
     pub prologue: Vec<WriteAction>,
+    pub goals: &'static [goals::WriteGoal],
 }
 
 const FIRST: ReplicaId = ReplicaId(1);
@@ -90,7 +92,14 @@ const SPARE: NodeId = NodeId(4);
 
 impl WritesModel {
     pub fn new(bounds: WriteBounds, decisions: Decisions) -> WritesModel {
-        WritesModel { bounds, decisions, heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() }
+        WritesModel {
+            bounds,
+            decisions,
+            heal_one_in: 0,
+            healed: Arc::default(),
+            prologue: Vec::new(),
+            goals: &[],
+        }
     }
 
     fn may_acknowledge(&self, state: &WritesState, id: ReplicaId) -> bool {
@@ -244,8 +253,8 @@ impl WritesModel {
             }
             WriteAction::RequestGrant(grant) => lease::request_grant(state, grant),
             WriteAction::ReceiveGrant(grant) => lease::receive_grant(state, grant),
-            WriteAction::Reconcile(id) => agent::reconcile(state, id, self.bounds.rewinds),
-            WriteAction::Start(id) => agent::start(state, id),
+            WriteAction::Reconcile(id) => agent::reconcile(state, id, &self.bounds),
+            WriteAction::Start(id) => agent::start(state, id, &self.bounds),
             WriteAction::Build(id) => agent::build(state, id),
             WriteAction::Expire(id) => {
                 if let Some(letter) = agent::expire(state, id) {
@@ -449,6 +458,8 @@ impl Model for WritesModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        invariants::properties(self.bounds.leases)
+        let mut all = invariants::properties(self.bounds.leases);
+        all.extend(self.goals.iter().map(|goal| Property::<Self>::sometimes(goal.name, goal.is_reached)));
+        all
     }
 }

@@ -1,6 +1,6 @@
 //! The state of the writes model: a cluster with one database.
 
-use super::postgres::{ModelInstance, ModelMode, ModelSyncNames};
+use super::postgres::{ModelInstance, ModelMode, ModelSyncNames, WalEntry};
 use crate::decisions::Mutation;
 use quorate_clock::BootTime;
 use quorate_model::{Database, Epoch, GateReport, NodeId, OperationId, PartitionMap, Position, ReplicaId};
@@ -74,6 +74,14 @@ impl OrderInProgress {
     }
 }
 
+/// A reversible rewind that has not finished.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ModelRewind {
+    pub from: Route,
+    /// The WAL from before the rewind.
+    pub original: Vec<WalEntry>,
+}
+
 /// One replica on its node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ModelReplica {
@@ -93,6 +101,10 @@ pub struct ModelReplica {
     pub work: Vec<OrderInProgress>,
     /// History variable: the end of discarded WAL, until the replica passes it again.
     pub floor: Option<Position>,
+    /// The record of an unfinished rewind survives a power loss.
+    pub rewind: Option<Box<ModelRewind>>,
+    /// The node has stopped rewinding this replica, and asks for a rebuild. A power loss clears this.
+    pub has_given_up_rewinds: bool,
     /// The last route, as stored in a local file. Only a mutant writes one.
     pub file: Option<Route>,
     pub offers_sleep: bool,
@@ -114,6 +126,8 @@ impl ModelReplica {
             led: None,
             work: Vec::new(),
             floor: None,
+            rewind: None,
+            has_given_up_rewinds: false,
             file: None,
             offers_sleep: false,
             slept_in: None,

@@ -223,12 +223,14 @@ impl SimWorld {
         views.filter(|view| view.is_me).max_by_key(|view| view.term)?.leader
     }
 
-    /// Whether every node has read the map, takes part in Raft, and knows all the voters.
+    /// Whether every node has read the map, takes part in Raft, and knows all the voters. A change from two voters
+    /// to three needs both former voters until it ends, so the map tolerates no fault before that.
     pub fn is_map_whole(&self) -> bool {
         self.nodes.iter().all(|node| {
             node.live().is_some_and(|live| {
                 let is_member = live.map.role_of(node.id) != "unknown";
-                is_member && live.agent.is_some() && live.map.voters().len() == self.shape.map_voters
+                let has_all_voters = live.map.voters().len() == self.shape.map_voters;
+                is_member && live.agent.is_some() && has_all_voters && !live.map.is_changing_voters()
             })
         })
     }

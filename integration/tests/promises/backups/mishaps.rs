@@ -25,9 +25,8 @@ fn an_archive_outlasts_ordinary_mishaps() {
         scene.wait_archived(last).await?;
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let survivor = cluster.node(&view.secondaries().next().unwrap().node)?.clone();
-        for replica in view.replicas.iter().filter(|replica| replica.node != survivor.name) {
-            nemesis::kill_node(cluster, &replica.node)?;
-        }
+        let holders = view.replicas.iter().map(|replica| &replica.node);
+        nemesis::kill_nodes(cluster, holders.filter(|node| **node != survivor.name))?;
         let scene = Scene { admin: AdminClient::open([&survivor]).await?, app: survivor.app(), ..scene };
         scene.admin.until_row("SHOW DATABASES", &[("phase", "quorum lost")], HEAL_LIMIT).await?;
         let in_place = format!("{DEMO_DATABASE} IN PLACE");

@@ -145,9 +145,7 @@ pub async fn without_majority(cluster: &Cluster) -> anyhow::Result<()> {
             .map(|rows| if rows.iter().any(has_work) { Ok(()) } else { Err(rows) })
     })
     .await?;
-    for name in ["n2", "n3"] {
-        nemesis::kill_node(cluster, name)?;
-    }
+    nemesis::kill_nodes(cluster, &["n2", "n3"].map(String::from))?;
     let visitor = Visitor::log_in(cluster, "admin", "admin").await?;
     visitor.until("", "The cluster has no majority").await?;
     for page in futures::future::try_join_all(VIEWS.map(|view| visitor.page(view))).await? {

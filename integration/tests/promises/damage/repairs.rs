@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::damage::{self, FileDamage, VictimTable};
-use quorate_integration::{Cluster, DEMO_DATABASE, copies, nemesis, wait};
+use quorate_integration::{Cluster, DEMO_DATABASE, copies, nemesis, process, wait};
 use std::collections::BTreeSet;
 
 pub async fn a_copy_does_not_fail_for_ever_on_a_bad_page(cluster: &Cluster) -> anyhow::Result<()> {
@@ -23,8 +23,12 @@ pub async fn a_copy_does_not_fail_for_ever_on_a_bad_page(cluster: &Cluster) -> a
 pub async fn a_secondary_without_its_shared_memory_is_restarted(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let victim = view.secondaries().next().context("a secondary")?;
-    // Other clusters share the directory, so only the files that this postmaster has mapped are removed.
-    let maps = std::fs::read_to_string(format!("/proc/{}/maps", victim.pid.context("a postmaster")?))?;
+    // Other clusters share the directory, so only the files that this instance has mapped are removed. The
+    // postmaster maps only the control segment, which a new backend inherits without opening it.
+    let maps: String = process::of_instance(&victim.data_directory.canonicalize()?)
+        .iter()
+        .filter_map(|process| std::fs::read_to_string(format!("/proc/{}/maps", process.pid)).ok())
+        .collect();
     let files =
         BTreeSet::from_iter(maps.split_whitespace().filter(|word| word.starts_with("/dev/shm/PostgreSQL.")));
     ensure!(!files.is_empty(), "the instance has no files of shared memory");

@@ -1,6 +1,8 @@
 //! What follows a server to its other region, and how the copies there catch up and heal.
 
 use anyhow::{Context, ensure};
+use futures::future::try_join_all;
+use quorate_integration::density::{IDLE_AFTER, observe};
 use quorate_integration::driver::{self, http_get};
 use quorate_integration::regions::RegionSide::{East, West};
 use quorate_integration::regions::{
@@ -8,7 +10,7 @@ use quorate_integration::regions::{
 };
 use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, backups, nemesis, wait};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
     Endpoint::new(regions.client_ports(side)[0], "demo", "demo", database)
@@ -107,6 +109,25 @@ fn roles_settings_and_databases_follow_and_a_drill_disturbs_nobody() {
             ensure!(http_get(regions.cluster(side).nodes()[0].http, "/owner/demo").await?.0 == status);
         }
         clerk.run("SELECT FROM t").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_idle_database_and_its_copies_are_left_alone() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        let owner = regions.admin(East).await?.database(DEMO_DATABASE).await?;
+        let follower = regions.admin(West).await?.database(DEMO_DATABASE).await?;
+        // Autovacuum writes WAL for the first minutes, and new WAL is checked.
+        nemesis::override_parameter(owner.primary()?, "autovacuum", "off").await?;
+        tokio::time::sleep(IDLE_AFTER + Duration::from_secs(20)).await;
+        let replicas = owner.replicas.iter().chain(&follower.replicas);
+        for idle in try_join_all(replicas.map(|replica| observe(replica, Duration::from_secs(35)))).await? {
+            ensure!(idle.new_sessions == 0 && idle.queries.len() <= 4, "{idle:#?}");
+        }
+        through(regions, East, "app").session().await?.run("CREATE TABLE t ()").await?;
+        regions.until_copied(East, "app").await
     });
 }
 

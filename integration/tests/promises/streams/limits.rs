@@ -11,6 +11,7 @@ use quorate_integration::{
     with_cluster,
 };
 use std::time::{Duration, Instant, SystemTime};
+use tokio_postgres::types::PgLsn;
 
 /// Sends the command on a replication connection.
 pub async fn refused(port: &Endpoint, command: &str, reason: &str) -> anyhow::Result<()> {
@@ -47,9 +48,15 @@ async fn retained_mb(admin: &AdminClient, slot: &str) -> anyhow::Result<u64> {
 
 /// PostgreSQL lets go of a slot's WAL only at a record that it writes every 15 s.
 async fn until_current(admin: &AdminClient, live: &LedgerStream, app: &Endpoint) -> anyhow::Result<()> {
+    let session = app.session().await?;
+    let written: PgLsn = session.client.query_one("SELECT pg_current_wal_lsn()", &[]).await?.try_get(0)?;
     wait::until("a slot that is current", HEAL_LIMIT, async || {
         live.drain(app).await?;
-        retained_mb(admin, "live").await.map(|megabytes| if megabytes < 16 { Ok(()) } else { Err(megabytes) })
+        // A row can be a second old, and so from before the last write.
+        let row = admin.until_row("SHOW SLOTS", &[("slot", "live")], HEAL_LIMIT).await?;
+        let is_recent = row.text("confirmed_lsn")?.parse().is_ok_and(|confirmed: PgLsn| confirmed >= written);
+        let is_current = row.number::<u64>("retained_bytes")?.is_some_and(|bytes| bytes < 16 << 20);
+        Ok(if is_recent && is_current { Ok(()) } else { Err(row) })
     })
     .await
 }

@@ -6,7 +6,7 @@ use quorate_integration::admin::AdminRow;
 use quorate_integration::disks::DiskFiller;
 use quorate_integration::sql::sqlstate;
 use quorate_integration::throttling::{Refusal, create_tenant};
-use quorate_integration::{TestSession, driver, wait};
+use quorate_integration::{Cluster, DEMO_DATABASE, TestSession, driver, wait};
 
 const BULK: &str = "INSERT INTO bulk SELECT repeat('x', 1000) FROM generate_series(1, 1000)";
 
@@ -69,14 +69,55 @@ pub async fn filling_disks(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The thresholds are such that every flush is too slow.
-pub async fn slow_disk(tenant: &Tenant<'_>, code: u64) -> anyhow::Result<()> {
+/// Nobody has limits, and every flush is beyond the soft threshold.
+pub async fn shared_slow_disk(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let quiet_port = create_tenant(cluster, "quiet", "n1").await?;
+    let noisy_port = cluster.nodes()[0].app();
+    quiet_port.session().await?.run("CREATE TABLE notes (id int)").await?;
+    noisy_port.session().await?.run("CREATE TABLE bulk (pad text)").await?;
+    // No limit helps here, so a node soon gives up. The WAL of the creation must not start that time.
+    cluster.configure(&[("flush_soft_ms", "0")]).await?;
+    let admin = cluster.admin().await?;
+    let quiet = quiet_port.session().await?;
+    let noisy = noisy_port.session().await?;
+    let write = async {
+        loop {
+            noisy.run(BULK).await?;
+            quiet.run("INSERT INTO notes VALUES (1)").await?;
+            tokio::time::sleep(wait::POLL).await;
+        }
+    };
+    let watch = async {
+        for node in ["n1", "n2", "n3"] {
+            let disk = format!("the disk of {node} is slow");
+            let slowed =
+                [("reason", "writes of demo.app are slowed"), ("reason", &disk), ("reason", "code=4096")];
+            admin.until_row("SHOW EVENTS", &slowed, LIMIT).await?;
+        }
+        // The gate counts the writes that it has delayed under `log-rate`.
+        admin
+            .until_row("SHOW THROTTLE", &[("tenant", DEMO_DATABASE), ("resource", "log-rate")], LIMIT)
+            .await?;
+        let observer = noisy_port.session().await?;
+        wait::until("even writes", LIMIT, async || {
+            let flush_after = observer.value("SHOW backend_flush_after").await?;
+            Ok(if flush_after.as_deref() == Some("256kB") { Ok(()) } else { Err(flush_after) })
+        })
+        .await
+    };
+    tokio::select! {
+        refused = write => refused,
+        watched = watch => watched,
+    }
+}
+
+/// Every flush is beyond the hard threshold.
+async fn writer_is_stopped(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     let session = tenant.ports[0].session().await?;
-    session.run("CREATE TABLE IF NOT EXISTS bulk (pad text)").await?;
     tenant.set("log_rate = '8MB/s'").await?;
     let (_, refusal) = write_until_refused(&session).await?;
     ensure!(refusal.detail["resource"] == "log-write-delay" && refusal.sqlstate == "53000", "{refusal:?}");
-    ensure!(refusal.code == code, "{refusal:?}");
+    ensure!(refusal.code == 8194, "{refusal:?}");
     session.run("SELECT count(*) FROM bulk").await?;
     tenant.admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
     wait::until("it may write again", LIMIT, async || {
@@ -104,7 +145,8 @@ pub async fn busy(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     tenant.set("sessions = 99").await?;
     health(503, "busy").await?;
     tenant.admin.rows("SHOW NODES").await?[0].optional("busy")?.context("SHOW NODES does not say it")?;
-    tenant.ports[0].session().await?.run("INSERT INTO bulk VALUES ('an idle tenant is exempt')").await?;
-    slow_disk(tenant, 8194).await?;
+    let session = tenant.ports[0].session().await?;
+    session.run("CREATE TABLE IF NOT EXISTS bulk (pad text); INSERT INTO bulk VALUES ('an idle tenant is exempt')").await?;
+    writer_is_stopped(tenant).await?;
     health(200, "ok").await
 }

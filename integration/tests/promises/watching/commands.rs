@@ -70,9 +70,8 @@ pub async fn unwell(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(rows.iter().any(|row| row["name"] == **lost && row["code"] == "node_down"), "{rows:?}");
     ensure!(quorate(cluster, "doctor", 1).await?.out.contains(&format!("{lost} does not answer")));
 
-    for node in cluster.others("n1").iter().filter(|node| node.name != *lost) {
-        nemesis::kill_node(cluster, &node.name)?;
-    }
+    let others = cluster.others("n1");
+    nemesis::kill_nodes(cluster, others.iter().map(|node| &node.name).filter(|name| **name != *lost))?;
     until_said(cluster, "status", 3, &["has no majority", "1 of 4 nodes answer", "n1    alive", "demo.app"])
         .await?;
     wait::until("a node that is alone is no leader", HEAL_LIMIT, async || {

@@ -8,6 +8,7 @@ use super::Agent;
 use super::host::HostError;
 use super::replica::LocalReplica;
 use crate::instance::Instance;
+use crate::instance::file_errors::forbidden_file;
 use crate::protocol::{IncomingScrub, ScrubRequest};
 use pass::ScrubPass;
 use quorate_clock::unix_ms;
@@ -97,7 +98,17 @@ impl Agent {
         let instance = instance.ok_or("the replica does not follow the primary")?;
         instance.until_applied(after).await?;
         Ok(match request.into_incoming() {
-            IncomingScrub::List { reply } => reply.with(instance.relation_files().await?),
+            IncomingScrub::List { reply } => {
+                let mut files = instance.relation_files().await?;
+                let forbidden =
+                    instance.find_forbidden(files.iter().map(|(file, _)| *file).collect()).await?;
+                if let Some((file, pages)) = files.iter_mut().find(|(file, _)| Some(*file) == forbidden) {
+                    self.mark_damaged(database.id, replica.id, forbidden_file(*file)).await?;
+                    // A scrub skips an empty file, and would then take the mark back.
+                    *pages = (*pages).max(1);
+                }
+                reply.with(files)
+            }
             IncomingScrub::Checkpoint { reply } => instance.checkpoint().await.map(|()| reply.with(()))?,
             IncomingScrub::Read { pieces, reply } => {
                 let _paced = self.0.scrub_pace.lock().await;

@@ -22,6 +22,8 @@ const SUPERVISOR_PAUSE: Duration = Duration::from_millis(100);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 /// A comparison that left a follower out is repeated after this long.
 const COMPARE_AGAIN: Duration = Duration::from_secs(30);
+/// A lost node changes the followers of every database. Comparisons wait this long at most for its failovers.
+const ELECTIONS_WAIT: Duration = Duration::from_secs(30);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(10));
 /// Longer than all attempts of one request to a replica.
 const STUCK_AFTER: Duration = Duration::from_secs(3_600);
@@ -178,6 +180,17 @@ impl Primary {
     }
 
     async fn compare_lengths(&self) -> TaskResult {
+        let began = tokio::time::Instant::now();
+        // The first pause lets the elections begin, and the last one lets their clients commit.
+        loop {
+            let had_elections = self.agent.map().has_election_on(self.agent.0.node);
+            tokio::time::sleep(TASK_PAUSE / 2).await;
+            if !had_elections && !self.agent.map().has_election_on(self.agent.0.node)
+                || began.elapsed() > ELECTIONS_WAIT
+            {
+                break;
+            }
+        }
         let Some(database) = self.stable_record() else { return Ok(NextRun::OnTrigger) };
         let followers = self.followers(&database);
         let mut pass = ScrubPass::new(&self.agent, &self.instance, &database, &followers);

@@ -14,7 +14,7 @@ use super::Agent;
 use super::host::HostError;
 use super::replica::LocalReplica;
 use super::slot_state::{AnchorState, SlotsState, StandbyAnchor};
-use crate::decide::slots::ANCHOR;
+use crate::decide::slots::{ANCHOR, SlotSurvey};
 use crate::instance::{Instance, PostmasterState};
 use primary::SlotRecorder;
 use quorate_model::{
@@ -37,6 +37,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const STANDBY_PATIENCE: Duration = Duration::from_secs(300);
 /// A standby whose rounds fail for longer, for whatever reason, may become a voter without an anchor.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(30);
+/// A restartpoint can invalidate a standby's anchor, and writes no WAL.
+const IDLE_STANDBY_SURVEY_EVERY: Duration = Duration::from_secs(60);
 /// Creating or advancing the anchor can take minutes, and reports no progress.
 const ANCHOR_STUCK_AFTER: Duration = Duration::from_secs(1_800);
 
@@ -103,6 +105,29 @@ impl Agent {
             .repeat(keeper, |keeper| Box::pin(keeper.run()))
     }
 
+    /// The slots of an idle instance change only with its WAL, or by a consumer or the daemon. So it is rarely queried.
+    async fn current_survey(
+        &self,
+        replica: &LocalReplica,
+        instance: &Instance,
+    ) -> Result<SlotSurvey, HostError> {
+        let kept = replica.logical.state.lock().idle_survey.take();
+        let Some((end, _still)) = self.idle_wal_end(replica.id).zip(replica.logical.moving.try_lock().ok())
+        else {
+            return Ok(instance.survey_slots().await?);
+        };
+        let is_primary = replica.state().role == InstanceRole::Primary;
+        let is_recent = |at: &Instant| is_primary || at.elapsed() < IDLE_STANDBY_SURVEY_EVERY;
+        let (survey, at) = match kept.filter(|(survey, at)| survey.end == end && is_recent(at)) {
+            Some(kept) => kept,
+            None => (instance.survey_slots().await?, Instant::now()),
+        };
+        let is_lasting =
+            survey.anchor_position().is_some() && !survey.slots.values().any(|slot| slot.is_active);
+        replica.logical.state.lock().idle_survey = is_lasting.then(|| (survey.clone(), at));
+        Ok(survey)
+    }
+
     async fn take_rounds(&self, replica: &LocalReplica, instance: &Instance) {
         let (mut recorder, mut follower) = (SlotRecorder::default(), AnchorFollower::default());
         let (mut watch, mut last_error, mut failing_since) = (self.0.watch.clone(), String::new(), None);
@@ -123,6 +148,7 @@ impl Agent {
                     (*state, recorder) =
                         (SlotsState { pid, ..SlotsState::default() }, SlotRecorder::default());
                 }
+                state.idle_survey.take_if(|_| !waiting.is_empty());
                 waiting
             };
             let outcome = if pid.is_none() {
@@ -283,6 +309,7 @@ impl AnchorMover {
         };
         self.error = moved.as_ref().err().map(ToString::to_string);
         let mut state = replica.logical.state.lock();
+        state.idle_survey = None;
         match moved {
             Ok(Some(before)) if state.pid == pid => state.settled = before,
             Ok(_) => {}

@@ -57,7 +57,7 @@ impl SlotRecorder {
         instance: &Instance,
         (map, database): (&PartitionMap, &Database),
     ) -> Result<SlotsReport, HostError> {
-        let mut survey = instance.survey_slots().await?;
+        let mut survey = agent.current_survey(replica, instance).await?;
         if !survey.is_logical {
             replica.logical.state.lock().anchor = AnchorState::Absent;
             return Err("its replicas restart with wal_level = logical; see SHOW PARAMETERS".into());
@@ -100,6 +100,9 @@ impl SlotRecorder {
         let stored_at = self.store(&session, &rows).await?;
         if !agent.on_quorum(database.id, term, stored_at, QUORUM_LIMIT).await {
             return Err("the record of its slots has not reached a quorum".into());
+        }
+        if rows.values().any(|row| row.lost.is_some()) {
+            replica.logical.state.lock().idle_survey = None;
         }
         self.bury(agent, &session, (map, database), &survey).await?;
         agent.note_slots(map, database.id, &rows).await?;

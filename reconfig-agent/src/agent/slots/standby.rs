@@ -62,12 +62,13 @@ impl AnchorFollower {
         {
             return Ok(());
         }
-        let (source, survey) =
-            (AnchorSource { agent, replica, instance, database }, instance.survey_slots().await?);
+        let source = AnchorSource { agent, replica, instance, database };
+        let survey = agent.current_survey(replica, instance).await?;
         let has_anchor = survey.anchor_position().is_some();
         // It has those of consumers from its time as the primary.
         let invalid = survey.anchor.as_ref().filter(|_| !has_anchor).map(|_| ANCHOR);
         for name in survey.slots.keys().map(String::as_str).chain(invalid) {
+            replica.logical.state.lock().idle_survey = None;
             instance.slot_session().await?.drop_slot(name).await?;
         }
         let settled = has_anchor.then(|| replica.logical.state.lock().settled);

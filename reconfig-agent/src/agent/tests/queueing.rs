@@ -1,6 +1,7 @@
 //! Replicas in the node's work queue.
 
-use super::fixture::{ME, THIRD, World, epoch, let_tasks_run};
+use super::fixture::{ME, THIRD, World, epoch, let_tasks_run, node_of};
+use crate::agent::heavy_work::release_start_place;
 use crate::decide::OrderAction;
 use crate::instance::PostmasterState;
 use quorate_model::{Configuration, OperationId, OperationState, Phase, ReplicaState, RunState};
@@ -69,6 +70,32 @@ async fn a_needed_start_passes_other_work_and_a_restart_passes_all() {
         assert!(reconciler.is_finished());
         assert!(world.replica.instance.process().borrow().is_live());
     }
+}
+
+#[tokio::test]
+async fn a_first_start_keeps_its_place_until_the_replica_streams() {
+    let world = World::new();
+    world.instance.set(PostmasterState::Down);
+    world.look(None).await.unwrap().unwrap();
+    let record = world.agent.map().databases[&world.replica.database].clone();
+    for (is_streaming, running) in [(false, 1), (true, 0)] {
+        release_start_place(&world.replica, Some(&record), is_streaming);
+        assert_eq!(world.agent.work_queue().load(WorkKind::QuorumStart).running, running);
+    }
+}
+
+#[tokio::test]
+async fn a_restarted_primary_is_urgent_only_once_its_election_has_begun() {
+    let world = World::new();
+    world.update_record(|record| record.current = Configuration::new(ME, [THIRD], 1));
+    let _busy = occupy(&world, &[WorkKind::Start], 10);
+    world.instance.set(PostmasterState::Down);
+    let reconciler = world.look(None);
+    let_tasks_run().await;
+    assert!(!reconciler.is_finished());
+    world.update_record(|record| record.phase = Phase::Electing { coordinator: node_of(THIRD) });
+    let_tasks_run().await;
+    assert!(reconciler.is_finished());
 }
 
 #[tokio::test]

@@ -59,7 +59,8 @@ impl Actor {
                     former,
                 );
                 let trigger = progress.trigger.as_ref().or(of_region.as_ref()).unwrap_or(&unknown);
-                let kind = if decide::failover::is_reelection(progress) {
+                let replaced = decide::failover::replaced_by_reelection(database, progress);
+                let kind = if decide::failover::is_reelection(progress) && replaced.is_none() {
                     EventKind::Reelection
                 } else if trigger.switchover {
                     EventKind::Switchover
@@ -70,7 +71,7 @@ impl Actor {
                     kind,
                     reason: trigger.reason.clone(),
                     reported_by: trigger.reported_by,
-                    from: Some(trigger.from),
+                    from: Some(replaced.unwrap_or(trigger.from)),
                     to: Some(database.current.primary),
                     steps: self.laps.get(&database.id).map(|laps| laps.steps().to_vec()).unwrap_or_default(),
                     ..event

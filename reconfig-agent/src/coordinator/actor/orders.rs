@@ -79,14 +79,16 @@ fn deadline(what: &OrderAction) -> Duration {
     match what {
         OrderAction::Fence => Duration::from_millis(2_000),
         OrderAction::Open => Duration::from_secs(2),
-        OrderAction::Attach { .. } | OrderAction::CheckTransactions { .. } => Duration::from_secs(5),
+        OrderAction::Attach { .. }
+        | OrderAction::CheckTransactions { .. }
+        | OrderAction::CheckHarmless { .. } => Duration::from_secs(5),
         OrderAction::Barrier { .. } => Duration::from_secs(6),
         OrderAction::Promote { .. } | OrderAction::Sleep => Duration::from_secs(20),
         OrderAction::Checkpoint => Duration::from_secs(30),
         OrderAction::PrepareSource => Duration::from_secs(120),
-        OrderAction::Retire { drain_ms } | OrderAction::RetireIfDrained { drain_ms } => {
-            Duration::from_millis(drain_ms + 20_000)
-        }
+        OrderAction::Retire { drain_ms }
+        | OrderAction::RetireIfDrained { drain_ms }
+        | OrderAction::RetireIfHarmless { drain_ms } => Duration::from_millis(drain_ms + 20_000),
     }
 }
 

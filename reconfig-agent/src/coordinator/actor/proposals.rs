@@ -43,6 +43,11 @@ impl Actor {
                 self.claims.insert(operation, OperationClaim { attempt, since_ms: self.now_ms() });
                 let map = self.watch.borrow().clone();
                 self.claims.retain(|id, _| map.operations.get(id).is_none_or(|o| !o.state.is_over()));
+                if let Some(progress) =
+                    map.operations.get(&operation).and_then(|o| self.progress.get_mut(&o.database))
+                {
+                    progress.forget_transaction_checks();
+                }
             }
             Ok(other) => tracing::warn!(%operation, ?other, "unexpected result of a claim"),
             Err(error) => tracing::info!(%operation, %error, "an operation was not taken over"),

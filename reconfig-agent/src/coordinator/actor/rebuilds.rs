@@ -3,8 +3,7 @@
 //! Only the leader can choose their nodes, and count what each node sends. The chosen node's work queue runs the copy.
 
 use super::Actor;
-use crate::decide::{ClusterView, TroubleCache, rebuilds};
-use quorate_clock::unix_ms;
+use crate::decide::{TroubleCache, rebuilds};
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
 use std::collections::BTreeMap;
 
@@ -42,20 +41,7 @@ impl Actor {
             !self.proposing.contains_key(id) && map.databases.get(id).is_some_and(|d| d.version == *version)
         });
         let wanting = self.rebuilds.wanting.keys().filter_map(|id| map.databases.get(id)).collect();
-        let view = ClusterView {
-            me: self.me,
-            now_ms,
-            unix_ms: unix_ms(),
-            leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
-            map,
-            down: &self.nodes.down,
-            verdicts: &self.nodes.verdicts,
-            disks: &self.nodes.disks,
-            reports: &self.reports.latest,
-            timers: &self.timers,
-            claims: &self.claims,
-            troubles,
-        };
+        let view = self.view(map, now_ms, troubles);
         for (database, node, decision) in rebuilds::schedule(&view, wanting, &self.rebuilds.proposed) {
             self.rebuilds.proposed.insert(database.id, node);
             self.dispatch(map, database, decision);

@@ -191,7 +191,26 @@ fn a_primary_whose_disk_fills_during_a_change_of_voters_is_replaced() {
     assert!(world.commit());
 }
 
-fn disk(state: DiskState, used_percent: u64) -> quorate_model::DiskReport {
+#[test]
+fn a_primary_whose_disk_stays_full_yields_to_its_only_voter_if_another_can_be_built() {
+    for (count, fault, expected) in [(5, None, 2), (5, Some(NodeFault::StaleMap), 2), (3, None, 1)] {
+        let mut world = World::new(count);
+        world.timers.replace_after = 300_000;
+        world.run_for(10_000);
+        world.lose_node(3);
+        world.run_for(3_000);
+        world.full.insert(NodeId(1));
+        world.disks.insert(NodeId(1), disk(DiskState::Full, 100));
+        world.verdicts.faults.extend(fault.map(|fault| (NodeId(1), fault)));
+        world.run_for(world.timers.quorum_lost_after / 2);
+        assert_eq!(world.db().primary_node(), Some(NodeId(1)));
+        world.run_for(40_000);
+        assert_eq!(world.db().primary_node(), Some(NodeId(expected)), "{fault:?}");
+        assert!(world.is_open(), "{fault:?}");
+    }
+}
+
+pub(super) fn disk(state: DiskState, used_percent: u64) -> quorate_model::DiskReport {
     let (total_bytes, free_bytes) = (100 << 30, (100 - used_percent) << 30);
     quorate_model::DiskReport { directory: String::new(), keeps: Vec::new(), total_bytes, free_bytes, state }
 }

@@ -1,6 +1,7 @@
 //! Operations finish, survive a takeover after any step, and can be rolled back.
 
 use super::*;
+use crate::decide::progress::ElectionCause;
 
 fn idle() -> World {
     let mut world = World::new(4);
@@ -132,6 +133,28 @@ fn a_switchover_reaches_its_target_through_an_election_by_another_coordinator() 
         world.run_until("ended", |w| w.operation(id).state.is_over());
         assert_eq!(world.operation(id).state, OperationState::Done, "lost in {lost_in}");
         assert_eq!(world.db().primary_node(), Some(NodeId(3)), "lost in {lost_in}");
+    }
+}
+
+#[test]
+fn a_primary_that_has_refused_to_stop_is_not_replaced_for_a_late_reply() {
+    for (cause, is_awaited) in [(ElectionCause::RetireRefused, true), (ElectionCause::Retired, false)] {
+        let mut world = idle();
+        let current = world.db().current.clone();
+        let mut progress = TermProgress::new(world.db().epoch.term());
+        progress.enter("electing", world.now);
+        let trigger = Trigger::new(cause.encode().to_owned(), world.me, current.primary);
+        progress.trigger = Some(Trigger { switchover: true, ..trigger });
+        for voter in &current.voters {
+            let position = Some(world.replicas[voter].position);
+            let fenced =
+                Fenced { position, role: InstanceRole::Standby, lease_left_ms: 0, note: String::new() };
+            progress.fences.insert(*voter, fenced);
+        }
+        world.now += 4 * world.timers.incumbent_grace;
+        let reports = world.reports();
+        let awaited = failover::awaited(&world.view(&reports), world.db(), &progress);
+        assert_eq!(awaited.contains(&current.primary), is_awaited);
     }
 }
 
@@ -458,4 +481,16 @@ fn an_election_waits_for_the_primary_while_failover_is_suspended() {
     assert_eq!(world.db().phase.name(), "electing");
     world.map.apply(set("")).unwrap();
     world.run_until("open", World::is_open);
+}
+
+#[test]
+fn the_source_of_an_unfinished_move_gets_no_second_replica() {
+    let mut world = World::new(5);
+    world.run_until("idle", |w| w.db().operation.is_none());
+    let id = moving(&mut world);
+    let OperationKind::MoveReplica { from_node, .. } = world.operation(id).kind else { panic!() };
+    world.lose_data(from_node.0);
+    let reports = world.reports();
+    let placed = rebuilds::schedule(&world.view(&reports), vec![world.db()], &BTreeMap::new());
+    assert_eq!(placed[0].1, NodeId(5));
 }

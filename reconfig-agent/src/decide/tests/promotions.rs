@@ -123,6 +123,25 @@ fn alone_among_the_divergent(world: &mut World) -> (Database, TermProgress) {
 }
 
 #[test]
+fn an_unreachable_candidate_gives_way_to_divergent_members() {
+    for (link, gives_way) in [(Some(LinkFault::LargePackets), true), (None, false)] {
+        let mut world = World::new(5);
+        let (d, progress) = alone_among_the_divergent(&mut world);
+        let node = d.primary_node().unwrap();
+        world.verdicts.faults.extend(link.map(|link| (node, NodeFault::Inbound(link))));
+        let reports = world.reports();
+        let acts = next(&world.view(&reports), &d, &progress);
+        let marks_candidate = |act: &Decision| match act {
+            Decision::Propose { change: DatabaseChange::MarkReplica { replica, .. }, .. } => {
+                *replica == d.current.primary
+            }
+            _ => false,
+        };
+        assert_eq!(acts.iter().any(marks_candidate), gives_way, "{acts:?}");
+    }
+}
+
+#[test]
 fn a_divergent_learner_that_does_not_run_is_not_waited_for() {
     let mut world = World::new(4);
     let (d, progress) = alone_among_the_divergent(&mut world);

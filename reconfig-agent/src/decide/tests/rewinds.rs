@@ -72,6 +72,14 @@ fn voter_after(world: &mut World, limit_ms: u64) -> ReplicaId {
 }
 
 #[test]
+fn a_candidate_that_is_elected_again_for_a_new_voter_has_still_failed_over() {
+    let (mut world, former) = candidate_with_divergent_voter();
+    world.rewinds = false;
+    world.run_until("elected again", |w| crate::decide::failover::is_reelection(&w.progress));
+    assert_eq!(crate::decide::failover::replaced_by_reelection(world.db(), &world.progress), Some(former));
+}
+
+#[test]
 fn a_divergent_member_is_rewound_and_votes() {
     for (mut world, former) in [candidate_without_voter(), candidate_with_divergent_voter()] {
         assert_eq!(voter_after(&mut world, 3_000), former);
@@ -88,6 +96,26 @@ fn a_member_whose_rewind_fails_is_rebuilt_in_place() {
         let voter = voter_after(&mut world, 60_000);
         assert_eq!(world.db().node_of(voter), Some(NodeId(1)));
     }
+}
+
+#[test]
+fn a_member_is_rebuilt_when_the_source_cannot_be_prepared() {
+    for (mut world, former) in [candidate_without_voter(), candidate_with_divergent_voter()] {
+        world.prepares_source = false;
+        world.run_until("set aside", |w| w.db().is_quarantined(former));
+        assert_ne!(voter_after(&mut world, 10_000), former);
+    }
+}
+
+#[test]
+fn a_learner_is_rebuilt_when_the_source_cannot_be_prepared() {
+    let mut world = three_nodes();
+    world.prepares_source = false;
+    let former = divergent_former_primary(&mut world);
+    let began = world.now;
+    world.run_until("dropped", |w| !w.db().replicas.contains_key(&former));
+    assert!((2_000..10_000).contains(&(world.now - began)));
+    world.run_until("whole", World::is_whole);
 }
 
 #[test]

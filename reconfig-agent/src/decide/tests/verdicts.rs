@@ -1,7 +1,10 @@
 //! Stalled primaries, nodes that fail their verdicts, and overload.
 
 use super::*;
+use crate::decide::election::ElectionInput;
+use crate::decide::failover::with_reachable_voters;
 use crate::decide::loss::needs_replacement;
+use crate::decide::repair_order::ReplicaFault;
 
 fn settled(nodes: u64) -> World {
     let mut world = World::new(nodes);
@@ -90,12 +93,90 @@ fn a_stalled_barrier_moves_the_primary() {
 }
 
 #[test]
-fn a_stalled_primary_stays_while_the_others_could_not_commit() {
+fn a_short_stall_moves_nothing_while_the_others_could_not_commit() {
     let mut world = settled(3);
     world.lose_node(3);
     world.run_for(3_000);
     stall(&mut world);
     assert_no_election(&mut world, 10_000);
+}
+
+#[test]
+fn an_unreachable_primary_yields_to_its_only_voter_if_another_can_be_built() {
+    for nodes in [3, 5] {
+        let mut world = with_one_voter(nodes);
+        stall(&mut world);
+        world.verdicts.faults.insert(NodeId(1), NodeFault::Inbound(LinkFault::LargePackets));
+        if nodes == 3 {
+            assert_no_election(&mut world, 10_000);
+        } else {
+            world.run_until("moved", |w| {
+                w.db().phase == Phase::Stable && w.db().primary_node() == Some(NodeId(2))
+            });
+            assert!(world.commit());
+        }
+    }
+}
+
+/// The third replica's node is down, and its replacement is not due for minutes.
+fn with_one_voter(nodes: u64) -> World {
+    let mut world = settled(nodes);
+    world.timers.replace_after = 300_000;
+    world.lose_node(3);
+    world.run_for(3_000);
+    world
+}
+
+#[test]
+fn a_primary_that_only_cannot_dial_keeps_its_last_voter() {
+    let mut world = with_one_voter(5);
+    world.verdicts.faults.insert(NodeId(1), NodeFault::Outbound(LinkFault::NoAnswer));
+    assert_no_election(&mut world, 20_000);
+    assert!(world.commit());
+}
+
+#[test]
+fn a_lasting_stall_yields_to_the_only_voter_without_a_verdict() {
+    // With three nodes, only the former primary's node is left for a voter.
+    for nodes in [3, 5] {
+        let mut world = with_one_voter(nodes);
+        world.map.nodes.values_mut().for_each(|node| node.version = "0.10.0".into());
+        stall(&mut world);
+        assert_no_election(&mut world, 5_000);
+        world.stalled_for_ms = world.timers.quorum_lost_after;
+        world.run_until("moved", |w| {
+            w.db().phase == Phase::Stable && w.db().primary_node() == Some(NodeId(2))
+        });
+        assert!(world.commit());
+    }
+}
+
+#[test]
+fn a_stalled_primary_stays_if_it_would_need_a_repair_that_a_node_of_the_previous_release_prevents() {
+    let mut world = with_one_voter(3);
+    world.map.nodes.values_mut().for_each(|node| node.version = "0.10.0".into());
+    world.map.nodes.get_mut(&NodeId(3)).unwrap().version = "0.9.0".into();
+    stall(&mut world);
+    world.stalled_for_ms = world.timers.quorum_lost_after;
+    assert_no_election(&mut world, 20_000);
+}
+
+#[test]
+fn a_primary_that_refuses_logins_switches_over_to_its_only_voter_unless_its_disk_is_full() {
+    for is_full in [false, true] {
+        let mut world = with_one_voter(3);
+        world.disks.extend(is_full.then(|| (NodeId(1), disks::disk(quorate_model::DiskState::Full, 100))));
+        set_run(&mut world, 1, RunState::Impaired(ReplicaFault::NoSessions.encode("no shared memory")));
+        if is_full {
+            assert_no_election(&mut world, 20_000);
+        } else {
+            world.run_until("switching", |w| matches!(w.db().phase, Phase::Switching { .. }));
+            set_run(&mut world, 1, RunState::Running);
+            world.run_until("stable", |w| w.db().phase == Phase::Stable);
+            assert_eq!(world.db().primary_node(), Some(NodeId(2)));
+            assert!(world.commit());
+        }
+    }
 }
 
 #[test]
@@ -169,6 +250,39 @@ fn a_faulty_node_is_replaced_unless_it_is_only_cut_off() {
 }
 
 #[test]
+fn a_cut_between_the_last_two_replicas_does_not_wait_for_the_third() {
+    for (node, peer) in [(NodeId(2), NodeId(1)), (NodeId(1), NodeId(2))] {
+        let mut world = settled(5);
+        world.timers.replace_after = 300_000;
+        world.lose_node(3);
+        world.run_for(3_000);
+        world.verdicts.faults.insert(node, NodeFault::Cut { peer });
+        world.starved.insert(NodeId(2));
+        let began = world.now;
+        world.run_until("allocated", |w| w.db().replicas.len() == 4);
+        assert!(world.now - began < 2 * world.timers.quorum_lost_after);
+    }
+}
+
+#[test]
+fn a_base_backup_across_a_cut_is_not_waited_for() {
+    let mut world = settled(3);
+    world.map.nodes.values_mut().for_each(|node| node.version = "0.10.0".into());
+    world.timers.replace_after = 300_000;
+    let newest = world.lose_data(2).max(world.lose_data(3));
+    world.run_until("allocated", |w| w.db().copies().any(|r| r > newest));
+    let learner = world.db().copies().max().unwrap();
+    let peer = world.db().node_of(learner).unwrap();
+    world.recovering.insert(learner);
+    world.verdicts.faults.insert(NodeId(1), NodeFault::Cut { peer });
+    world.run_for(world.timers.quorum_lost_after / 2);
+    assert!(world.db().copies().any(|r| r > learner), "no other replica is built");
+    world.run_until("moved", |w| w.db().phase == Phase::Stable && w.db().primary_node() != Some(NodeId(1)));
+    assert_ne!(world.db().primary_node(), Some(peer));
+    assert!(world.commit());
+}
+
+#[test]
 fn a_database_wakes_on_sound_nodes() {
     let mut world = settled(3);
     world.is_idle = true;
@@ -224,4 +338,62 @@ fn a_primary_stays_while_failover_is_suspended_or_the_others_lag() {
         world.run_until("promoting", |w| matches!(w.db().phase, Phase::Promoting { .. }));
         assert_eq!(world.db().current.primary, before.current.primary);
     }
+}
+
+/// Returns the nodes of the incumbent's voters, when the replicas on the `fenced` nodes have replied with its position.
+fn reachable_voters(world: &World, fenced: &[u64], divergent: &[u64]) -> Option<Vec<u64>> {
+    let database = world.db();
+    let winner = database.current.primary;
+    let position = Some(world.replicas[&winner].position);
+    let mut fences = BTreeMap::new();
+    for node in fenced {
+        let replica = replica_on(world, *node);
+        let role = world.replicas[&replica].role;
+        fences.insert(replica, Fenced { position, role, lease_left_ms: 0, note: String::new() });
+    }
+    let divergent = BTreeSet::from_iter(divergent.iter().map(|node| replica_on(world, *node)));
+    let awaited = BTreeSet::new();
+    let ballot = ElectionInput {
+        database,
+        fences: &fences,
+        awaited: &awaited,
+        divergent: &divergent,
+        preferred: None,
+    };
+    let reports = BTreeMap::new();
+    let elected = with_reachable_voters(&world.view(&reports), &ballot, winner)?;
+    assert_eq!(elected.primary, winner);
+    let mut nodes = Vec::from_iter(elected.voters.iter().map(|voter| database.node_of(*voter).unwrap().0));
+    nodes.sort_unstable();
+    Some(nodes)
+}
+
+#[test]
+fn the_winner_gets_only_voters_that_its_wal_reaches() {
+    let cases = [
+        (1, NodeFault::Cut { peer: NodeId(2) }, Some(vec![3])),
+        (3, NodeFault::Cut { peer: NodeId(1) }, Some(vec![2])),
+        (3, NodeFault::Cut { peer: NodeId(2) }, Some(vec![2, 3])),
+        (3, NodeFault::Inbound(LinkFault::NoAnswer), Some(vec![2])),
+        (1, NodeFault::Disk, Some(vec![2, 3])),
+        (1, NodeFault::Outbound(LinkFault::NoAnswer), None),
+    ];
+    let mut world = settled(3);
+    for (node, fault, expected) in cases {
+        world.verdicts.faults = BTreeMap::from([(NodeId(node), fault)]);
+        assert_eq!(reachable_voters(&world, &[1, 2, 3], &[]), expected, "{fault:?} on node {node}");
+    }
+}
+
+#[test]
+fn a_reachable_replica_votes_only_if_it_has_replied_and_can_follow() {
+    let mut world = settled(3);
+    world.verdicts.broken_links.push(BrokenLink {
+        from: NodeId(2),
+        to: NodeId(1),
+        fault: LinkFault::NoAnswer,
+    });
+    assert_eq!(reachable_voters(&world, &[1, 2, 3], &[]), Some(vec![3]));
+    assert_eq!(reachable_voters(&world, &[1, 2], &[]), None);
+    assert_eq!(reachable_voters(&world, &[1, 2, 3], &[3]), None);
 }

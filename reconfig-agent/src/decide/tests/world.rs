@@ -61,8 +61,11 @@ pub(super) struct World {
     pub starved: BTreeSet<NodeId>,
     /// A replica that sends no WAL while it is the primary.
     pub stalled: Option<ReplicaId>,
+    /// The pause of commits that the stalled primary reports.
+    pub stalled_for_ms: u64,
     /// A replica whose node asks for its rebuild.
     pub beyond_repair: Option<ReplicaId>,
+    pub prepares_source: bool,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// Nodes without room even for a promise or a configuration file.
@@ -115,7 +118,9 @@ impl World {
             lagging: BTreeSet::new(),
             starved: BTreeSet::new(),
             stalled: None,
+            stalled_for_ms: 0,
             beyond_repair: None,
+            prepares_source: true,
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
             unwritable: BTreeSet::new(),
@@ -278,6 +283,7 @@ impl World {
                     },
                     false => ReplicaDetails {
                         is_stalled: self.stalled == Some(*id) && fake.role == InstanceRole::Primary,
+                        commit_pause_ms: if self.stalled == Some(*id) { self.stalled_for_ms } else { 0 },
                         needs_rebuild: self.beyond_repair == Some(*id),
                         sleep_offer: self.is_idle.then(Default::default),
                         ..Default::default()
@@ -497,6 +503,7 @@ impl World {
                 return Err(OrderError::Instance("it does not run".into()));
             }
             OrderAction::Attach { history, .. } => {
+                fake.role = InstanceRole::Standby;
                 if position::relate(&history, &fake.position) == position::Relation::Divergent {
                     fake.run = RunState::Divergent;
                     return Err(OrderError::Divergent {
@@ -506,7 +513,6 @@ impl World {
                     });
                 }
                 fake.follows = Some(order.epoch.term());
-                fake.role = InstanceRole::Standby;
                 OrderReply::Done
             }
             OrderAction::Barrier { .. } => {
@@ -520,9 +526,13 @@ impl World {
                 fake.gate = GateReport::Open(order.epoch.term());
                 OrderReply::Done
             }
-            OrderAction::Checkpoint | OrderAction::PrepareSource | OrderAction::CheckTransactions { .. } => {
-                OrderReply::Done
+            OrderAction::PrepareSource if !self.prepares_source => {
+                return Err(OrderError::Instance("could not load library".into()));
             }
+            OrderAction::Checkpoint
+            | OrderAction::PrepareSource
+            | OrderAction::CheckTransactions { .. }
+            | OrderAction::CheckHarmless { .. } => OrderReply::Done,
             OrderAction::Sleep if !self.is_idle => {
                 return Err(OrderError::Instance("it is in use again".into()));
             }
@@ -530,7 +540,9 @@ impl World {
                 fake.gate = GateReport::Closed;
                 OrderReply::Asleep(Default::default())
             }
-            OrderAction::Retire { .. } | OrderAction::RetireIfDrained { .. } => {
+            OrderAction::Retire { .. }
+            | OrderAction::RetireIfDrained { .. }
+            | OrderAction::RetireIfHarmless { .. } => {
                 let at = fake.position;
                 fake.role = InstanceRole::Standby;
                 fake.gate = GateReport::Closed;

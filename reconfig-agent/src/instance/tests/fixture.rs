@@ -165,7 +165,14 @@ pub async fn wait_for(instance: &Instance, what: impl FnMut(&PostmasterState) ->
 
 pub async fn caught_up(standby: &Instance, primary: &Instance) {
     let target = primary.progress().await.unwrap().flush_lsn;
-    eventually("the standby caught up", || async {
+    // PostgreSQL flushes whole pages in the background, and the rest of such a record up to 25 s later.
+    let may_end_inside_record = target.0.is_multiple_of(8 << 10) && !target.0.is_multiple_of(1 << 20);
+    if may_end_inside_record {
+        let flush = "SET synchronous_commit = local; SELECT txid_current()";
+        connect(primary, "postgres").await.batch_execute(flush).await.unwrap();
+    }
+    let what = format!("{} caught up with {} at {target}", standby.inner.replica, primary.inner.replica);
+    eventually(&what, || async {
         match standby.progress().await {
             // Replay cancels queries that are in its way, and the machine may be busy.
             Err(InstanceError::Sql { sqlstate, .. }) if sqlstate.starts_with("40") => false,
@@ -215,6 +222,8 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
+        // An aborted task ends some time later, and must not pass what the primary writes meanwhile.
+        self.budget.store(0, Ordering::SeqCst);
         self.task.abort();
         let _ = std::fs::remove_file(&self.socket);
     }
@@ -232,9 +241,8 @@ async fn pass(near: UnixStream, target: PathBuf, budget: Arc<AtomicU64>) -> Opti
             let left = budget.load(Ordering::SeqCst);
             let take = n.min(left);
             near_write.write_all(&buffer[..take as usize]).await.ok()?;
-            if left != u64::MAX {
-                budget.store(left - take, Ordering::SeqCst);
-            }
+            // A cut or a new budget that came meanwhile stays.
+            let _ = budget.compare_exchange(left, left - take, Ordering::SeqCst, Ordering::SeqCst);
             if n == 0 || take < n {
                 return Some(());
             }

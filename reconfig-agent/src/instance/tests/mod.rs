@@ -4,6 +4,7 @@
 mod copies;
 mod crash;
 mod fixture;
+mod images;
 mod pitfalls;
 mod primary;
 mod real_wal;

@@ -3,8 +3,12 @@
 use super::fixture::*;
 use crate::instance::InstanceError;
 use crate::instance::commit::MAX_TERMS;
+use crate::instance::session::{SqlPurpose, SqlSession};
+use crate::instance::session_pool::{KEPT_SESSIONS, SqlSessionPool};
 use quorate_model::Epoch;
+use rustix::process::Signal;
 use std::time::Duration;
+use tokio_postgres::error::SqlState;
 use uuid::Uuid;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,6 +40,102 @@ async fn a_tenant_that_takes_the_epoch_writers_name_is_not_waited_for() {
         "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'quorate_epoch' AND state = 'active'";
     eventually("the tenant's statement runs", || async { value(&admin, active).await == "1" }).await;
     assert_eq!(primary.position().await.unwrap().epoch, EPOCH);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_table_that_a_tenant_has_filled_is_no_fault() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let tenant = connect(&primary, "app").await;
+    let locked = tenant.batch_execute("SELECT pg_advisory_lock(g) FROM generate_series(1, 10000000) g").await;
+    assert_eq!(locked.unwrap_err().code(), Some(&SqlState::OUT_OF_MEMORY));
+    // The failed transaction has given back its own few locks.
+    let locked = tenant.batch_execute("SELECT pg_advisory_lock(-g) FROM generate_series(1, 1000) g").await;
+    assert!(locked.is_err());
+    let refusal =
+        SqlSession::open(&primary.paths().sockets, SqlPurpose::Quick).await.err().expect("a refusal");
+    assert!(refusal.is_busy(), "{refusal}");
+    eventually("the probe has seen the full table", || async { primary.is_lock_table_full() }).await;
+    tenant.batch_execute("SELECT pg_advisory_unlock_all()").await.unwrap();
+    eventually("the probe has logged in", || async { !primary.is_lock_table_full() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_to_the_tenants_database_counts_as_a_wait_unless_it_waits_for_a_lock() {
+    const LOCK_WAITS: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    const SOME_PROBES: Duration = Duration::from_secs(2);
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let admin = connect(&primary, "postgres").await;
+    let (tenant, waiter) = (connect(&primary, "app").await, connect(&primary, "app").await);
+    tenant.batch_execute("BEGIN; LOCK pg_class").await.unwrap();
+    primary.probe_login(Duration::from_secs(1));
+    eventually("the lock is reported", || async { primary.catalog_locked_for() >= SOME_PROBES }).await;
+    eventually("the lock excuses the wait", || async { primary.waits().backend < SOME_PROBES }).await;
+    tenant.batch_execute("ROLLBACK").await.unwrap();
+    eventually("the login has ended", || async { primary.catalog_locked_for().is_zero() }).await;
+
+    // The wait of an open session explains no login's wait.
+    tenant.batch_execute("BEGIN; LOCK pg_description").await.unwrap();
+    tokio::spawn(async move { waiter.batch_execute("BEGIN; LOCK pg_description").await });
+    eventually("a session waits", || async { value(&admin, LOCK_WAITS).await == "1" }).await;
+
+    // Opening a pipe that has no writer blocks, as a read on a hung disk does.
+    let oid = value(&admin, "SELECT oid FROM pg_database WHERE datname = 'app'").await;
+    let file = primary.paths().data.join(format!("base/{oid}/PG_VERSION"));
+    std::fs::remove_file(&file).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::from_raw_mode(0o444)).unwrap();
+    eventually("the hung login counts", || async {
+        primary.probe_login(Duration::from_secs(1));
+        primary.waits().backend >= SOME_PROBES
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_whose_logins_hang_is_impaired_also_after_a_restart() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let (standby, _relay) = world.standby(2, &primary).await;
+    let oid = "SELECT oid FROM pg_database WHERE datname = 'app'";
+    let oid = value(&connect(&standby, "postgres").await, oid).await;
+    let file = standby.paths().data.join(format!("base/{oid}/PG_VERSION"));
+    std::fs::remove_file(&file).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::from_raw_mode(0o444)).unwrap();
+    let hangs = || async { standby.impairment(false).is_some_and(|why| why.contains("hangs")) };
+    // The probe's first attempt fails, and it has to remember the client.
+    let postmaster = standby.inner.postmaster.lock().clone().unwrap();
+    postmaster.signal(Signal::STOP);
+    standby.probe_login(Duration::from_secs(1));
+    eventually("the probe has tried", || async { postmaster.probe.lock().client_login_since.is_none() })
+        .await;
+    postmaster.signal(Signal::CONT);
+    eventually("it is impaired", hangs).await;
+    standby.stop(crate::instance::StopMode::Immediate, Duration::from_secs(10)).await.unwrap();
+    standby.start().await.unwrap();
+    eventually("it is impaired although no client has asked", hangs).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_that_give_up_start_no_further_backends() {
+    const WAITERS: &str = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let admin = connect(&primary, "postgres").await;
+    admin.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+    let pool = SqlSessionPool::new(primary.paths().sockets.clone());
+    let give_up = || async {
+        let late = pool.repeated("test", "SELECT pg_advisory_xact_lock(1)", Duration::from_millis(50)).await;
+        assert!(late.is_err());
+        value(&admin, WAITERS).await.parse::<usize>().unwrap()
+    };
+    eventually("statements are abandoned", || async { give_up().await >= KEPT_SESSIONS }).await;
+    for _ in 0..10 {
+        assert!(give_up().await <= KEPT_SESSIONS);
+    }
+    assert_eq!(pool.row("test", "SELECT 6", WAIT).await.unwrap().text(0), Some("6"));
+    admin.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
+    assert_eq!(pool.repeated_row("test", "SELECT 7", WAIT).await.unwrap().text(0), Some("7"));
 }
 
 /// The result of a barrier whose backend `function` signals during the quorum wait.
@@ -145,4 +245,17 @@ async fn a_standbys_slots_trail_its_last_restartpoint() {
     assert_eq!(value(&admin, slots).await, "r1false,r3false", "no other replica has the checkpoint");
     standby.advance_slots(&first, quorate_model::Lsn(u64::MAX)).await.unwrap();
     assert_eq!(value(&admin, slots).await, "r1true,r3false");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_no_gate_has_seen_count_as_use() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let app = connect(&primary, "app").await;
+    let before = std::time::Instant::now();
+    eventually("the probe has seen them", || async {
+        app.batch_execute("SELECT txid_current(), pg_sleep(0.1)").await.unwrap();
+        primary.last_use() > before
+    })
+    .await;
 }

@@ -99,6 +99,19 @@ async fn advance(primary: &Instance, term: u64) {
     admin.batch_execute(&format!("UPDATE quorate.epoch SET primary_epoch = {term}")).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_is_prepared_without_plpgsql() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let admin = connect(&primary, "postgres").await;
+    admin.batch_execute("DROP EXTENSION plpgsql CASCADE").await.unwrap();
+    primary.prepare_source().await.unwrap();
+    admin.batch_execute("DROP OWNED BY quorate_rewind; DROP ROLE quorate_rewind").await.unwrap();
+    primary.prepare_source().await.unwrap();
+    let may_connect = "SELECT has_database_privilege('quorate_rewind', current_database(), 'CONNECT')";
+    assert_eq!(value(&admin, may_connect).await, "t");
+}
+
 /// The configuration must be regenerated too, because pg_rewind copies the primary's.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_copy_is_rewound_and_follows() {
@@ -182,10 +195,11 @@ async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     app.batch_execute("CREATE TABLE t (n int)").await.unwrap();
     let (lost, to_first) = world.standby(2, &first).await;
     let (next, also_to_first) = world.standby(3, &first).await;
-    caught_up(&lost, &first).await;
     caught_up(&next, &first).await;
-    to_first.cut();
+    // With one record more than `lost`, `next` could never follow it.
     also_to_first.cut();
+    caught_up(&lost, &first).await;
+    to_first.cut();
     stop(&first).await;
 
     let checkpointer = Pid::from_raw(checkpointer_of(&lost)).unwrap();
@@ -205,6 +219,8 @@ async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     lost.start().await.unwrap();
 
     assert_eq!(next.promote().await.unwrap().timeline, Timeline(3));
+    let lacks_table = "SELECT to_regclass('lost') IS NULL";
+    assert_eq!(value(&connect(&next, "app").await, lacks_table).await, "t", "the cut relay passed WAL");
     advance(&next, 3).await;
     next.ensure_slots(&world.slots()).await.unwrap();
     next.prepare_source().await.unwrap();
@@ -213,7 +229,7 @@ async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     lost.finish_rewind().await.unwrap();
     caught_up(&lost, &next).await;
     let app = connect(&lost, "app").await;
-    assert_eq!(value(&app, "SELECT to_regclass('lost') IS NULL").await, "t");
+    assert_eq!(value(&app, lacks_table).await, "t");
 }
 
 /// A half-rewound directory might start if there were no marker.

@@ -3,6 +3,8 @@
 use super::fixture::*;
 use super::shim::Disk;
 use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
+use quorate_model::damage::Damage;
+use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 async fn write(client: &tokio_postgres::Client) {
@@ -162,4 +164,35 @@ async fn wiping_the_data_clears_its_storage_failure() {
     assert!(instance.unusable_reason().is_some());
     instance.inner.wipe().await.unwrap();
     assert_eq!(instance.unusable_reason(), None);
+}
+
+/// Runs a statement that fails, and returns the verdict on the file that its error names.
+async fn damage_behind(primary: &Instance, failing: &str) -> Option<Damage> {
+    connect(primary, "app").await.batch_execute(failing).await.unwrap_err();
+    eventually("the log has named a file", || async { !primary.inner.suspect_files.lock().0.is_empty() })
+        .await;
+    primary.check_suspect_file().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_or_missing_file_is_damage_and_an_invented_error_is_not() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let app = connect(&primary, "app").await;
+    app.batch_execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1)").await.unwrap();
+    let file = value(&app, "SELECT pg_relation_filepath('t')").await;
+    let closed = value(&app, "SELECT oid::text FROM pg_database WHERE datname = 'template0'").await;
+    for named in [file.clone(), format!("{file}0"), format!("{file}.1"), format!("base/{closed}/99999")] {
+        let invented = format!("DO $$ BEGIN RAISE 'could not open file \"{named}\"'; END $$");
+        assert_eq!(damage_behind(&primary, &invented).await, None, "{named}");
+    }
+
+    let path = primary.paths().data.join(&file);
+    for mode in [0o000, 0o400] {
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
+        let forbidden = damage_behind(&primary, "TABLE t").await.unwrap();
+        assert!(forbidden.reason.contains(&file) && forbidden.short_file.is_none(), "{forbidden:?}");
+    }
+    std::fs::remove_file(&path).unwrap();
+    assert_eq!(damage_behind(&primary, "TABLE t").await.unwrap().short_file, Some(file));
 }

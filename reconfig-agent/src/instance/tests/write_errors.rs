@@ -61,6 +61,6 @@ async fn a_copy_is_not_complete_after_a_write_error_that_another_flush_was_told_
     assert!(flush().is_err(), "no write failed: {written:?}");
     assert!(Command::new("mount").args(["-o", "remount,size=40m"]).arg(&small).status().unwrap().success());
     eventually("a new descriptor sees no error", || async { flush().is_ok() }).await;
-    let refused = instance.inner.mark_complete("test", disk).await.unwrap_err().to_string();
+    let refused = instance.inner.mark_complete("test", Some(disk)).await.unwrap_err().to_string();
     assert!(refused.contains("flushing the file system") && !instance.is_complete(), "{refused}");
 }

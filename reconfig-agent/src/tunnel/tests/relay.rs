@@ -398,3 +398,28 @@ async fn batched_wal_does_not_wake_the_relay() {
     drop((standby, primary));
     relay.await.unwrap();
 }
+
+struct AtPrimary;
+
+impl RelayObserver for AtPrimary {
+    fn on_event(&mut self, _: ReplicationEvent) {}
+    fn confirms_copy_done(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn only_the_end_of_a_timeline_is_confirmed_without_the_standby() {
+    for (last, reply) in [(b'c', message(b'c', &[])), (b'E', Vec::new()), (b'C', Vec::new())] {
+        let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100), duplex(100));
+        let traffic = TunnelTraffic::new(telemetry::TunnelEnd::Upstream);
+        tokio::spawn(ReplicationRelay::new(standby_end, primary_end, AtPrimary, &[], traffic).unwrap());
+        let mut stream = [message(b'W', &[0, 0, 0]), message(last, &[])].concat();
+        primary.write_all(&stream).await.unwrap();
+        standby.read_exact(&mut stream).await.unwrap();
+        drop(standby);
+        let mut received = Vec::new();
+        primary.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, reply);
+    }
+}

@@ -28,6 +28,8 @@ enum Harm {
     NewIncoming,
     NewAddress,
     OneMegabit,
+    /// Only the link with the second node is narrow.
+    NarrowPair,
     Distance,
     Firewall,
     Death,
@@ -58,6 +60,7 @@ impl Wire {
                 NEVER_MS
             }
             Harm::OneMegabit if is_large => 150,
+            Harm::NarrowPair if is_large && (self.0 == N2 || to == N2) => 150,
             Harm::Distance if is_new => 800,
             Harm::Distance => 200,
             Harm::Death | Harm::DeathAndCut => NEVER_MS,
@@ -209,4 +212,15 @@ async fn one_end_of_a_cut_stands_back_beside_a_dead_node() {
     let (world, _tasks) = World::start(5).await;
     let found = world.run(Harm::DeathAndCut, 4_500, Some(N3)).await;
     assert_eq!(Vec::from_iter(found.into_values()), [NodeFault::Cut { peer: N2 }; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_end_of_a_link_that_stays_slow_stands_back() {
+    for size in [3, 5] {
+        let (world, _tasks) = World::start(size).await;
+        world.run(Harm::NarrowPair, 5_000, None).await;
+        let found = world.run(Harm::NarrowPair, 10_000, Some(N2)).await;
+        assert_eq!(Vec::from_iter(found.into_values()), vec![NodeFault::Cut { peer: N1 }; size as usize]);
+        assert!(world.run(Harm::Nothing, 8_000, Some(N2)).await.is_empty());
+    }
 }

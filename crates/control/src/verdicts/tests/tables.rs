@@ -40,10 +40,11 @@ fn roll(seed: impl Hash, sides: u64) -> u64 {
 }
 
 fn any_state(seed: (u64, u64, u64)) -> LinkState {
-    match roll(seed, 6) {
+    match roll(seed, 7) {
         0 | 1 => LinkState::Works,
         2 => LinkState::Unsteady,
         3 => LinkState::Slow,
+        4 => LinkState::StaysSlow,
         _ => LinkState::Failing { fault: LinkFault::NoAnswer, for_ms: roll((seed, "time"), 10_000) },
     }
 }
@@ -293,5 +294,61 @@ fn holds_are_adopted_from_the_leader_and_from_the_node_itself() {
         }
         let sample = OwnSample { leader: Some(NodeId(2)), ..OwnSample::default() };
         assert_eq!(Vec::from_iter(monitor.tick(sample, &|_| false, 0).faults.into_keys()), expected);
+    }
+}
+
+/// A failed map keeps its last index and knows no leader. A node that is starting has no index.
+#[test]
+fn a_node_whose_map_has_failed_is_faulty_once_the_others_are_ahead() {
+    let cases = [(Some(7), 8, Some((4_000, NodeFault::StaleMap))), (Some(7), 7, None), (None, 8, None)];
+    for (map_index, others_index, expected) in cases {
+        let mut monitor = among_sound_nodes(3);
+        let sample = OwnSample { map_index, ..OwnSample::default() };
+        let first_fault = (0..40u64).find_map(|tick| {
+            let now_ms = tick * TICK_MS;
+            let mut news = observations(3, |_, _| LinkState::Works);
+            for seen in &mut news {
+                seen.sequence = tick + 1;
+                seen.map_index = Some(others_index);
+            }
+            monitor.hear(news, now_ms);
+            monitor.tick(sample, &|_| false, now_ms).fault(NodeId(1)).map(|fault| (now_ms, fault))
+        });
+        assert_eq!(first_fault, expected, "{map_index:?} against {others_index}");
+    }
+}
+
+#[test]
+fn a_narrow_link_is_told_from_a_busy_node() {
+    for (times, expected) in [
+        ([(60, 4), (65, 8)], LinkState::Slow),
+        ([(220, 150), (180, 110)], LinkState::Slow),
+        ([(60, 4), (5, 5)], LinkState::Works),
+        ([(60, 4), (50, 50)], LinkState::Works),
+    ] {
+        let mut link = LinkHistory::default();
+        link.record(ProbeOutcome::Answered { took_ms: 1, small_ms: 1 }, 40);
+        for (took_ms, small_ms) in times.repeat(8) {
+            link.record(ProbeOutcome::Answered { took_ms, small_ms }, 40);
+        }
+        assert_eq!(link.state(), Some(expected), "{times:?}");
+    }
+}
+
+#[test]
+fn one_answer_does_not_clear_a_lossy_link() {
+    for (prompt_answers, for_ms, expected) in [(1, 1_750, LinkState::Slow), (2, 500, LinkState::Unsteady)] {
+        let mut link = LinkHistory::default();
+        link.begin_probe();
+        link.advance(1_500);
+        link.record(ProbeOutcome::AnsweredAnew, 0);
+        for _ in 0..prompt_answers {
+            link.record(ProbeOutcome::Answered { took_ms: 1, small_ms: 1 }, 0);
+        }
+        link.begin_probe();
+        link.advance(500);
+        assert_eq!(link.state(), Some(LinkState::Failing { fault: LinkFault::NoAnswer, for_ms }));
+        link.record(ProbeOutcome::AnsweredAnew, 0);
+        assert_eq!(link.state(), Some(expected));
     }
 }

@@ -1,5 +1,6 @@
 //! Many tenants on three nodes: applies the example unit, migrates, wakes and uses them, and replaces a node.
 
+mod awake;
 mod tenants;
 
 use anyhow::{Context, ensure};
@@ -27,6 +28,12 @@ struct Args {
     /// The default is 1,000, or as many as the disk holds.
     #[arg(long)]
     tenants: Option<usize>,
+    /// Measures so many awake databases instead, for example 3,30,100.
+    #[arg(long, value_delimiter = ',', conflicts_with = "tenants")]
+    awake: Vec<usize>,
+    /// The previous release's daemon, to measure beside this one.
+    #[arg(long, requires = "awake")]
+    base: Option<PathBuf>,
     /// How long they are used. A node is lost halfway.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -70,11 +77,9 @@ async fn all_asleep(admin: &AdminClient, count: usize, lost: &str) -> anyhow::Re
 fn usage(pid: u32) -> anyhow::Result<(f64, f64)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = Vec::from_iter(stat.rsplit_once(") ").context("no name")?.1.split(' '));
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let resident_kib =
-        status.split_whitespace().skip_while(|word| *word != "VmRSS:").nth(1).context("no VmRSS")?;
+    let resident_kib = awake::number_after(&format!("/proc/{pid}/status"), "VmRSS:")?;
     let field = |at: usize| fields[at].parse::<f64>();
-    Ok(((field(11)? + field(12)?) / TICKS_PER_SECOND, resident_kib.parse::<f64>()? * 1024.0))
+    Ok(((field(11)? + field(12)?) / TICKS_PER_SECOND, resident_kib * 1024.0))
 }
 
 /// Of the daemon that takes most.
@@ -151,7 +156,17 @@ async fn measure(
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
-    let (began, disk) = (Instant::now(), Path::new(scratch::ON_DISK));
+    let began = Instant::now();
+    let report = if args.awake.is_empty() {
+        sleeping_table(&args).await?
+    } else {
+        awake::table(&args.awake, args.base).await?
+    };
+    args.document.map_or(Ok(()), |path| document::write(&path, &report, "a release build", began.elapsed()))
+}
+
+async fn sleeping_table(args: &Args) -> anyhow::Result<String> {
+    let disk = Path::new(scratch::ON_DISK);
     let free = rustix::fs::statvfs(disk)?;
     let room = (free.f_bavail * free.f_frsize / TENANT_BYTES) as usize;
     let count = args.tenants.unwrap_or(room.min(1_000)) / 10 * 10;
@@ -172,5 +187,5 @@ async fn run(args: Args) -> anyhow::Result<()> {
         return Err(error);
     }
     cluster.stop().await?;
-    args.document.map_or(Ok(()), |path| document::write(&path, &report, "a release build", began.elapsed()))
+    Ok(report)
 }

@@ -5,6 +5,7 @@ mod noise;
 mod promises;
 mod quiet;
 mod sides;
+mod slow_disk;
 mod unit;
 
 use anyhow::Context;
@@ -37,6 +38,9 @@ struct Args {
     /// The objective of every tenant.
     #[arg(long, default_value = "tier = 'standard', storage = 'unlimited'")]
     objective: String,
+    /// Instead: bulk inserts on disks that write this many MB a second, with and without fair shares.
+    #[arg(long, value_name = "MB_A_SECOND")]
+    slow_disk: Option<u64>,
     /// Overwrites this file with the tables, the date and the hardware.
     #[arg(long)]
     document: Option<PathBuf>,
@@ -51,6 +55,14 @@ fn main() -> anyhow::Result<()> {
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let began = Instant::now();
+    if let Some(megabytes) = args.slow_disk {
+        let table = slow_disk::table(megabytes, args.clients, Duration::from_secs(args.seconds)).await?;
+        println!("{table}");
+        return args
+            .document
+            .iter()
+            .try_for_each(|path| document::write(path, &table, "a release build", began.elapsed()));
+    }
     let sides = if args.sides.is_empty() { Side::ALL.to_vec() } else { args.sides.clone() };
     let noises = if args.noises.is_empty() { NoiseKind::ALL.to_vec() } else { args.noises.clone() };
     let (mut rows, mut promises, mut fairness) = (Vec::new(), String::new(), String::new());

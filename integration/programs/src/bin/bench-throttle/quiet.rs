@@ -26,9 +26,13 @@ impl Latencies {
     }
 
     pub fn p99_ms(&self) -> [f64; 2] {
+        self.percentile_ms(99)
+    }
+
+    pub fn percentile_ms(&self, percent: usize) -> [f64; 2] {
         self.samples.clone().map(|mut samples| {
             samples.sort_unstable();
-            samples.get(samples.len() * 99 / 100).map_or(f64::NAN, |took| took.as_secs_f64() * 1e3)
+            samples.get(samples.len() * percent / 100).map_or(f64::NAN, |took| took.as_secs_f64() * 1e3)
         })
     }
 }

@@ -45,7 +45,7 @@ struct Args {
     /// Seconds of the overload.
     #[arg(long, default_value_t = OVERLOAD_S)]
     overload_seconds: u64,
-    /// Trials of the part `faults` that run at once.
+    /// Trials that run at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
     jobs: u8,
     /// Each run keeps its tables and logs in a new directory below this one.
@@ -110,7 +110,9 @@ fn main() -> anyhow::Result<()> {
                 let faults = chosen(&args.faults, PartialFault::all());
                 table::run(faults, chosen(&args.targets, &TARGETS), args.times(), args.jobs, &logs)?
             }
-            Part::Patroni => patroni::run(chosen(&args.faults, &patroni::FAULTS), args.times(), &logs)?,
+            Part::Patroni => {
+                patroni::run(chosen(&args.faults, &patroni::FAULTS), args.times(), args.jobs, &logs)?
+            }
             Part::Overload => overload::run(Duration::from_secs(args.overload_seconds), &logs)?,
         };
         let value = part.to_possible_value().context("the part has no name")?;

@@ -75,6 +75,7 @@ pub(super) fn run(time: Duration, logs: &Path) -> anyhow::Result<Section> {
 
 async fn measure(cluster: &mut NamespaceCluster, time: Duration) -> anyhow::Result<Section> {
     cluster.start().await?;
+    cluster.roles().await?;
     let (ledger, meter) = cluster.begin_clients().await?;
     let before = primary_and_term(cluster).await?;
     let spinners = SPINNERS_PER_CORE * std::thread::available_parallelism()?.get();
@@ -87,15 +88,17 @@ async fn measure(cluster: &mut NamespaceCluster, time: Duration) -> anyhow::Resu
     let busy = 100 - 100 * idle.saturating_sub(idle_before) / (all - all_before).max(1);
     let seconds = outage.watched.as_secs();
     let rate = load.0.bytes.load(Ordering::Relaxed) / 1_000_000 / seconds.max(1);
-    ensure!(busy >= SATURATED_PERCENT, "the processors were only {busy} % busy");
-    ensure!(!load.0.has_failed.load(Ordering::Relaxed), "a writer of the load has failed");
+    let has_failed = load.0.has_failed.load(Ordering::Relaxed);
     drop(load);
     drop(meter);
+    cluster.write_notes(&cluster.nodes.admin(1).await?, &format!("{outage:.2?}")).await?;
+    ensure!(busy >= SATURATED_PERCENT, "the processors were only {busy} % busy");
+    ensure!(!has_failed, "a writer of the load has failed");
 
     let after = primary_and_term(cluster).await?;
     let commits = cluster.verify(ledger, 1).await?;
     let verdict = if after == before {
-        "The primary stayed, and there was no election.".to_owned()
+        "The primary stayed on its node and in its term.".to_owned()
     } else {
         format!("**Failed**: the primary went from {before} to {after}.")
     };
@@ -107,9 +110,12 @@ async fn measure(cluster: &mut NamespaceCluster, time: Duration) -> anyhow::Resu
         table::seconds(outage.new_sessions),
     );
     println!("{text}");
+    // With autogroups, each PostgreSQL process may get as large a share as all the spinners together.
+    let autogroup = std::fs::read_to_string("/proc/sys/kernel/sched_autogroup_enabled");
+    let autogroup = if autogroup.is_ok_and(|value| value.trim() == "1") { "on" } else { "off" };
     Ok(Section {
         text,
-        conditions: format!("data in {}", scratch::ON_DISK),
+        conditions: format!("data in {}; scheduler autogroups {autogroup}", scratch::ON_DISK),
         failures: usize::from(after != before),
     })
 }

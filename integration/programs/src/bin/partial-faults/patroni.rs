@@ -7,7 +7,7 @@ use quorate_integration::partial_faults::{
     WatchTimes,
 };
 use quorate_integration::patroni::{Patroni, Times};
-use quorate_integration::{binaries, document, harness, scratch};
+use quorate_integration::{binaries, document, scratch};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -22,32 +22,44 @@ pub const FAULTS: [PartialFault; 5] = [
 /// Patroni gets this much beyond the limit, since it relies on PostgreSQL's replication timeouts of a minute.
 const EXTRA_TIME: Duration = Duration::from_secs(30);
 
-pub(super) fn run(faults: &[PartialFault], times: WatchTimes, logs: &Path) -> anyhow::Result<Section> {
+pub(super) fn run(
+    faults: &[PartialFault],
+    times: WatchTimes,
+    jobs: u8,
+    logs: &Path,
+) -> anyhow::Result<Section> {
     let version = document::output_of(Command::new(binaries::patroni()?.join("patroni")).arg("--version"));
     let logs = logs.join("beside-patroni");
     let mut text = "| Fault at the primary's node | Quorate | Patroni |\n|---|---|---|\n".to_owned();
     let mut failures = 0;
-    harness::run_program(async {
-        for fault in faults {
-            let ours = table::trial(*fault, TrialTarget::Primary, times, &logs).await;
-            let theirs = trial(*fault, WatchTimes { limit: times.limit + EXTRA_TIME, ..times }).await;
-            let theirs = theirs.inspect_err(|error| eprintln!("Patroni: {error:#}")).ok();
-            failures += usize::from(!table::has_passed(ours.as_ref()) || theirs.is_none());
-            let quorate = table::outage_cell(ours.as_ref().map(|result| &result.outage));
-            let patroni = table::outage_cell(theirs.as_ref());
-            println!("{}: Quorate {quorate}; Patroni {patroni}", fault.name());
-            text += &format!("| {} | {quorate} | {patroni} |\n", fault.description());
-        }
-        Ok(())
-    })?;
-    let conditions = format!("{version}; Quorate's data in {}", scratch::for_tests().display());
+    let results =
+        table::run_parallel(faults.iter().copied().collect(), jobs, async |fault: PartialFault| {
+            let theirs = trial(fault, WatchTimes { limit: times.limit + EXTRA_TIME, ..times }).await?;
+            println!("{}: Patroni {}", fault.name(), table::outage_cell(theirs.as_ref()));
+            Ok((table::trial(fault, TrialTarget::Primary, times, &logs).await, theirs))
+        })?;
+    for (fault, (ours, theirs)) in results {
+        failures += usize::from(!table::has_passed(ours.as_ref()) || theirs.is_none());
+        let quorate = table::outage_cell(ours.as_ref().map(|result| &result.outage));
+        let patroni = table::outage_cell(theirs.as_ref());
+        text += &format!("| {} | {quorate} | {patroni} |\n", fault.description());
+    }
+    println!("{text}");
+    let conditions =
+        format!("{version}; Quorate's data in {}; trials at once: {jobs}", scratch::for_tests().display());
     Ok(Section { text, conditions, failures })
 }
 
-async fn trial(fault: PartialFault, times: WatchTimes) -> anyhow::Result<ClientOutage> {
+/// An error means that Patroni does not start, so that further trials are useless.
+async fn trial(fault: PartialFault, times: WatchTimes) -> anyhow::Result<Option<ClientOutage>> {
     let network = SwitchedNetwork::create(3, fault.mtu())?;
     let cluster = Patroni::start_on(Some(&network), Times::MINIMUM, &[]).await?;
-    measure(&cluster, &network, fault, times).await.inspect_err(|_| cluster.show_logs())
+    let outage = measure(&cluster, &network, fault, times).await;
+    if let Err(error) = &outage {
+        cluster.show_logs();
+        eprintln!("Patroni, {}: {error:#}", fault.name());
+    }
+    Ok(outage.ok())
 }
 
 async fn measure(
@@ -68,6 +80,6 @@ async fn measure(
     let from = meter.now();
     let injected = ActivePartialFault::begin(fault, &site).await?;
     let outage = meter.watch(from, times).await;
-    eprintln!("Patroni: {}; {outage:.1?}", injected.end()?);
+    eprintln!("Patroni, {}: {}; {outage:.1?}", fault.name(), injected.end()?);
     Ok(outage)
 }

@@ -24,26 +24,11 @@ pub(super) fn run(
     logs: &Path,
 ) -> anyhow::Result<Section> {
     let trials = faults.iter().flat_map(|fault| targets.iter().map(move |target| (*fault, *target)));
-    let queue = Mutex::new(VecDeque::from_iter(trials));
-    let next = || queue.lock().pop_front();
-    let results = Mutex::new(BTreeMap::new());
     println!("{HEAD}");
-    // Each job has a thread, because the steps that block would disturb another trial's clock.
-    let work = || {
-        harness::run_program(Box::pin(async {
-            while let Some((fault, target)) = next() {
-                let result = trial(fault, target, times, logs).await;
-                results.lock().insert((fault, target), result);
-            }
-            Ok(())
-        }))
-    };
-    std::thread::scope(|threads| {
-        let workers = Vec::from_iter((0..jobs).map(|_| threads.spawn(work)));
-        workers.into_iter().try_for_each(|worker| worker.join().map_err(|_| anyhow!("a trial panicked"))?)
-    })?;
-
-    let results = results.into_inner();
+    let results =
+        run_parallel(trials.collect(), jobs, async |(fault, target): (PartialFault, TrialTarget)| {
+            Ok(trial(fault, target, times, logs).await)
+        })?;
     let recovered = Vec::from_iter(results.values().flatten().filter(|result| result.outage.has_recovered));
     let within_aim = recovered.iter().filter(|result| result.outage.longest() <= AIM).count();
     let failures = results.values().filter(|result| !has_passed(result.as_ref())).count();
@@ -59,6 +44,31 @@ pub(super) fn run(
     let text = format!("{summary}\n\n{HEAD}\n{}", Vec::from_iter(rows).join("\n"));
     let conditions = format!("data in {}; trials at once: {jobs}", scratch::for_tests().display());
     Ok(Section { text, conditions, failures })
+}
+
+/// Runs `jobs` trials at once. Each job has a thread, because the steps that block would disturb another trial's clock.
+pub fn run_parallel<K: Copy + Ord + Send, R: Send>(
+    trials: VecDeque<K>,
+    jobs: u8,
+    run_one: impl AsyncFn(K) -> anyhow::Result<R> + Sync,
+) -> anyhow::Result<BTreeMap<K, R>> {
+    let queue = Mutex::new(trials);
+    let next = || queue.lock().pop_front();
+    let results = Mutex::new(BTreeMap::new());
+    let work = || {
+        harness::run_program(Box::pin(async {
+            while let Some(key) = next() {
+                let result = run_one(key).await?;
+                results.lock().insert(key, result);
+            }
+            Ok(())
+        }))
+    };
+    std::thread::scope(|threads| {
+        let workers = Vec::from_iter((0..jobs).map(|_| threads.spawn(work)));
+        workers.into_iter().try_for_each(|worker| worker.join().map_err(|_| anyhow!("a trial panicked"))?)
+    })?;
+    Ok(results.into_inner())
 }
 
 /// Runs a trial, and prints its row or its error.
