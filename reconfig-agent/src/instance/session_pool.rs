@@ -94,7 +94,8 @@ impl SqlSessionPool {
         work: impl for<'s> FnOnce(&'s SqlSession) -> BoxFuture<'s, Result<T, InstanceError>> + Send + 'static,
     ) -> Result<T, InstanceError> {
         let lost = || InstanceError::Lost { what };
-        let (pool, limit) = (self.clone(), deadline + EXTRA_TIME);
+        let pool = self.clone();
+        let limit = deadline + EXTRA_TIME;
         let (answer, answered) = oneshot::channel();
         within(what, deadline, async {
             let place = self.periodic_places.clone().acquire_owned().await.map_err(|_| lost())?;
