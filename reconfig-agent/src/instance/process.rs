@@ -306,11 +306,11 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         }
         let (progress, refusal) = match &answer {
             Some(Ok(progress)) => {
-                let refusal = tenant.refusal(inner).await;
+                let refusal = tenant.refusal(inner, pid).await;
+                let is_overloaded = postmaster.probe.lock().is_overloaded;
+                let hang = tenant.hang(inner.limits.patience, is_overloaded, Instant::now());
                 // The agent judges a primary by the length of the wait.
-                let is_slow = || postmaster.probe.lock().is_overloaded || asked.is_ready_to_run();
-                let hang = is_standby.then(|| tenant.hang(inner.limits.patience, is_slow)).flatten();
-                (*progress, refusal.or(hang))
+                (*progress, refusal.or(hang.filter(|_| is_standby)))
             }
             Some(Err(refusal)) => (None, Some(refusal.clone())),
             None => (None, None),

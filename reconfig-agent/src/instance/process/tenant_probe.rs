@@ -7,6 +7,7 @@
 use super::{OVERLOAD_PATIENCE, PROBE_DEADLINE};
 use crate::instance::Inner;
 use crate::instance::error::InstanceError;
+use crate::instance::patience::Asked;
 use crate::instance::session::SqlSession;
 use quorate_tasks::spawn_once;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ pub struct TenantProbe {
     refusal: Option<String>,
     /// What the pending login waits for, and since when.
     wait: Option<(LoginObstacle, Instant)>,
+    /// At one look, no lack of processors could explain that wait. Later looks may catch unrelated work.
+    has_blocked: bool,
 }
 
 impl TenantProbe {
@@ -43,7 +46,7 @@ impl TenantProbe {
     }
 
     /// Returns the error of the files that ended the latest login.
-    pub async fn refusal(&mut self, inner: &Arc<Inner>) -> Option<String> {
+    pub async fn refusal(&mut self, inner: &Arc<Inner>, postmaster: u32) -> Option<String> {
         if !self.is_requested && self.login.is_none() && !*inner.has_tenant_file_error.lock() {
             return None;
         }
@@ -53,7 +56,7 @@ impl TenantProbe {
         });
         if let Ok(outcome) = tokio::time::timeout(ROUND_WAIT, login).await {
             self.login = None;
-            self.wait = None;
+            self.note_wait(None, false, Instant::now());
             self.refusal = None;
             if let Ok(Ok(refusal)) = outcome {
                 *inner.has_tenant_file_error.lock() = refusal.is_some();
@@ -62,23 +65,29 @@ impl TenantProbe {
                 self.is_requested = true;
             }
         } else {
-            let obstacle = login_obstacle(inner).await;
-            self.wait.take_if(|(before, _)| Some(*before) != obstacle);
-            self.wait = self.wait.or(obstacle.map(|obstacle| (obstacle, Instant::now())));
-            *inner.has_tenant_file_error.lock() |= self.unexplained_wait() >= HANG_AFTER;
+            // Before the query, because a backend that has just answered is often still ready to run.
+            let is_starved = Asked::new(postmaster).is_ready_to_run();
+            self.note_wait(login_obstacle(inner).await, is_starved, Instant::now());
+            *inner.has_tenant_file_error.lock() |= self.unexplained_wait(Instant::now()) >= HANG_AFTER;
         }
         self.refusal.clone()
     }
 
-    /// Describes a login that hangs. `is_slow` says that the machine is overloaded.
-    pub fn hang(&self, patience: Duration, is_slow: impl FnOnce() -> bool) -> Option<String> {
-        let excess = self.unexplained_wait().checked_sub(HANG_AFTER + patience)?;
-        (excess >= OVERLOAD_PATIENCE || !is_slow())
+    fn note_wait(&mut self, obstacle: Option<LoginObstacle>, is_starved: bool, now: Instant) {
+        self.wait.take_if(|(before, _)| Some(*before) != obstacle);
+        self.wait = self.wait.or(obstacle.map(|obstacle| (obstacle, now)));
+        self.has_blocked = self.unexplained_wait(now) >= HANG_AFTER && (self.has_blocked || !is_starved);
+    }
+
+    /// Describes a login that hangs. `is_overloaded` says that most nodes are slow.
+    pub fn hang(&self, patience: Duration, is_overloaded: bool, now: Instant) -> Option<String> {
+        let excess = self.unexplained_wait(now).checked_sub(HANG_AFTER + patience)?;
+        (excess >= OVERLOAD_PATIENCE || self.has_blocked && !is_overloaded)
             .then(|| "a login to the tenant's database hangs".to_owned())
     }
 
-    fn unexplained_wait(&self) -> Duration {
-        self.waiting_since(LoginObstacle::Unknown).map_or(Duration::ZERO, |since| since.elapsed())
+    fn unexplained_wait(&self, now: Instant) -> Duration {
+        self.waiting_since(LoginObstacle::Unknown).map_or(Duration::ZERO, |since| now - since)
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -136,6 +145,28 @@ fn is_file_error(sqlstate: &str, message: &str, is_unchanged: bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Whether the login hangs at each of the looks, which are a second apart.
+    fn hangs(looks: &[(LoginObstacle, bool)], is_overloaded: bool) -> Vec<bool> {
+        let (mut probe, began) = (TenantProbe::default(), Instant::now());
+        let look = |(second, (obstacle, is_starved)): (u64, &(LoginObstacle, bool))| {
+            let now = began + Duration::from_secs(second);
+            probe.note_wait(Some(*obstacle), *is_starved, now);
+            probe.hang(Duration::ZERO, is_overloaded, now).is_some()
+        };
+        (0..).zip(looks).map(look).collect()
+    }
+
+    #[test]
+    fn other_work_of_the_instance_does_not_excuse_a_blocked_login() {
+        let (starved, blocked) = ((LoginObstacle::Unknown, true), (LoginObstacle::Unknown, false));
+        let locked = (LoginObstacle::CatalogLock, false);
+        let looks = [blocked, starved, blocked, starved, locked, starved, starved];
+        assert_eq!(hangs(&looks, false), [false, false, true, true, false, false, false]);
+        assert_eq!(hangs(&looks, true), [false; 7]);
+        let first_hang = hangs(&[starved; 40], true).iter().position(|hangs| *hangs);
+        assert_eq!(first_hang, Some((HANG_AFTER + OVERLOAD_PATIENCE).as_secs() as usize));
+    }
 
     #[test]
     fn unreadable_missing_and_damaged_files_count() {
