@@ -1,8 +1,8 @@
 //! What the admin port can do with the sessions of all nodes, and with those of this one.
 
 use crate::rpc::{
-    CountMovable, DropConsumerSlot, EndSessions, IsFrozen, ListBackends, ListDetached, ListGrantedSessions,
-    ListSessions, ProxyRequest, ProxyResponse, TerminateBackends,
+    CountHeldMovable, CountMovable, DropConsumerSlot, EndSessions, IsFrozen, ListBackends, ListDetached,
+    ListGrantedSessions, ListSessions, ProxyRequest, ProxyResponse, TerminateBackends,
 };
 use crate::session::context::ProxyContext;
 use crate::session::tickets::{GrantOwnerCheck, LOGIN_LIFE, TICKET_LIFE};
@@ -156,8 +156,22 @@ impl SessionControl {
 
     /// Describes a session at this node's gate that is not known to do without its backend.
     pub async fn pinned_session(&self, database: DatabaseId) -> Option<String> {
+        self.describe_pinned(database, self.movable(database)).await
+    }
+
+    /// Also describes a session that could still begin a transaction, because its entry node's map lags behind a
+    /// switchover.
+    pub async fn pinned_or_unheld_session(&self, database: DatabaseId) -> Option<String> {
+        self.describe_pinned(database, self.sum_movable(CountHeldMovable { database })).await
+    }
+
+    async fn describe_pinned(
+        &self,
+        database: DatabaseId,
+        count: impl Future<Output = (u32, Option<String>)>,
+    ) -> Option<String> {
         let gate = self.0.gates.find(database).filter(|gate| gate.sessions() > 0)?;
-        let (movable, pinned) = self.movable(database).await;
+        let (movable, pinned) = count.await;
         let unknown = (movable < gate.sessions())
             .then(|| "a session of the other region, or of a silent node".to_owned());
         pinned.map(|state| format!("a session with {state}")).or(unknown)
@@ -165,7 +179,14 @@ impl SessionControl {
 
     /// The sessions of all nodes that could do without their backends, and the state of one that could not.
     pub async fn movable(&self, database: DatabaseId) -> (u32, Option<String>) {
-        let mut answers = self.ask_all(CountMovable { database });
+        self.sum_movable(CountMovable { database }).await
+    }
+
+    async fn sum_movable(
+        &self,
+        question: impl Request<Protocol = ProxyRequest, Reply = (u32, Option<String>)>,
+    ) -> (u32, Option<String>) {
+        let mut answers = self.ask_all(question);
         let mut all = (0, None);
         while let Some((_, answer)) = answers.next().await {
             if let Some((count, pinned)) = answer {

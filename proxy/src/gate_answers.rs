@@ -93,6 +93,7 @@ pub async fn answer(gates: &Gates, request: IncomingProxy) -> Result<Replied<Pro
         | IncomingProxy::KillSessions { .. }
         | IncomingProxy::Movable { .. }
         | IncomingProxy::ListDetached { .. }
+        | IncomingProxy::HeldMovable { .. }
         | IncomingProxy::GrantedSessions { .. } => return Err("this node has no client port".to_owned()),
     })
 }

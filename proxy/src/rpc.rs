@@ -92,6 +92,11 @@ quorate_transport::requests! {
             as TerminateBackends -> bool => { true = Done, false = No },
         /// Asks which sessions have entered here by a grant. Since 0.10.
         GrantedSessions as ListGrantedSessions -> BTreeMap<u64, SessionGrant> => GrantedSessions,
+        /// Like [`ProxyRequest::Movable`], but none counts until this node holds new transactions for a switchover. Since
+        /// 0.10.
+        HeldMovable { database: DatabaseId } as CountHeldMovable -> (u32, Option<String>) => {
+            (count, pinned) = Movable { count, pinned },
+        },
     }
 }
 

@@ -52,15 +52,13 @@ impl ProxyContext {
                 let gate = gate.ok_or("the gate is not open")?;
                 reply.with(self.count_for_server(&gate, session, (budget, false)).await)
             }
-            IncomingProxy::Movable { database, reply } => {
-                let (count, pinned) = self.sessions.movable(database);
-                let pooled = self
-                    .pools
-                    .rows()
-                    .into_iter()
-                    .find(|pool| pool.database == database)
-                    .map_or(0, |pool| pool.idle);
-                reply.with((count + pooled as u32, pinned))
+            IncomingProxy::Movable { database, reply } => reply.with(self.count_movable(database)),
+            IncomingProxy::HeldMovable { database, reply } => {
+                reply.with(if self.holds_transactions(database) {
+                    self.count_movable(database)
+                } else {
+                    (0, None)
+                })
             }
             IncomingProxy::Reconnect { database, reply } => {
                 self.reconnect_here(database);
@@ -79,6 +77,17 @@ impl ProxyContext {
                 answer(&self.gates, request).await?
             }
         })
+    }
+
+    fn count_movable(&self, database: DatabaseId) -> (u32, Option<String>) {
+        let (count, pinned) = self.sessions.movable(database);
+        let pool = self.pools.rows().into_iter().find(|pool| pool.database == database);
+        (count + pool.map_or(0, |pool| pool.idle) as u32, pinned)
+    }
+
+    fn holds_transactions(&self, database: DatabaseId) -> bool {
+        let map = self.map.borrow();
+        map.databases.get(&database).is_some_and(|record| map.is_switching_harmlessly(record))
     }
 
     /// A replica that wakes may have no gate yet.

@@ -462,3 +462,15 @@ async fn sessions_are_listed_with_their_state_while_the_lease_has_lapsed() {
     let states: Vec<_> = listing.sessions.into_iter().map(|(_, _, backend)| backend?.state).collect();
     assert_eq!(states, [Some("idle in transaction".to_owned())]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_not_held_until_its_entry_node_knows_of_the_switchover() {
+    let postgres = Postgres::start().await;
+    let cluster = Cluster::start().await;
+    cluster.open(1, &postgres);
+    let client = cluster.connect(2).await;
+    assert_eq!(text(&client, "select 'idle'").await, "idle");
+    let sessions = cluster.nodes[0].proxy.session_control();
+    until("the session could move", async || sessions.pinned_session(cluster.database).await.is_none()).await;
+    assert!(sessions.pinned_or_unheld_session(cluster.database).await.is_some());
+}

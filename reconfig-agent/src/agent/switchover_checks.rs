@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Describes a session, of any node, that cannot do without its backend.
+/// Describes a session, of any node, that cannot do without its backend or could still begin a transaction.
 pub type PinnedSessionCheck = Box<dyn Fn(DatabaseId) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// A check that fails is an obstacle too.

@@ -381,7 +381,7 @@ impl App {
         let sessions = proxy.session_control();
         agent.check_sessions_by(Box::new(move |database| {
             let sessions = sessions.clone();
-            Box::pin(async move { sessions.pinned_session(database).await })
+            Box::pin(async move { sessions.pinned_or_unheld_session(database).await })
         }));
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
         serving.get_or_init(|| ServingParts {
