@@ -36,7 +36,8 @@ pub struct TenantProbe {
     refusal: Option<String>,
     /// What the pending login waits for, and since when.
     wait: Option<(LoginObstacle, Instant)>,
-    /// At one look, no lack of processors could explain that wait. Later looks may catch unrelated work.
+    /// At some look during that wait, no process of the instance waited for a CPU. It stays set, because later looks may
+    /// see unrelated work.
     has_blocked: bool,
 }
 
@@ -56,7 +57,7 @@ impl TenantProbe {
         });
         if let Ok(outcome) = tokio::time::timeout(ROUND_WAIT, login).await {
             self.login = None;
-            self.note_wait(None, false, Instant::now());
+            self.wait = None;
             self.refusal = None;
             if let Ok(Ok(refusal)) = outcome {
                 *inner.has_tenant_file_error.lock() = refusal.is_some();
@@ -73,9 +74,11 @@ impl TenantProbe {
         self.refusal.clone()
     }
 
+    /// A look whose query failed changes nothing, since the login is still pending.
     fn note_wait(&mut self, obstacle: Option<LoginObstacle>, is_starved: bool, now: Instant) {
-        self.wait.take_if(|(before, _)| Some(*before) != obstacle);
-        self.wait = self.wait.or(obstacle.map(|obstacle| (obstacle, now)));
+        let Some(obstacle) = obstacle else { return };
+        self.wait.take_if(|(before, _)| *before != obstacle);
+        self.wait.get_or_insert((obstacle, now));
         self.has_blocked = self.unexplained_wait(now) >= HANG_AFTER && (self.has_blocked || !is_starved);
     }
 
@@ -147,11 +150,11 @@ mod tests {
     use super::*;
 
     /// Whether the login hangs at each of the looks, which are a second apart.
-    fn hangs(looks: &[(LoginObstacle, bool)], is_overloaded: bool) -> Vec<bool> {
+    fn hangs(looks: &[(Option<LoginObstacle>, bool)], is_overloaded: bool) -> Vec<bool> {
         let (mut probe, began) = (TenantProbe::default(), Instant::now());
-        let look = |(second, (obstacle, is_starved)): (u64, &(LoginObstacle, bool))| {
+        let look = |(second, (obstacle, is_starved)): (u64, &(Option<LoginObstacle>, bool))| {
             let now = began + Duration::from_secs(second);
-            probe.note_wait(Some(*obstacle), *is_starved, now);
+            probe.note_wait(*obstacle, *is_starved, now);
             probe.hang(Duration::ZERO, is_overloaded, now).is_some()
         };
         (0..).zip(looks).map(look).collect()
@@ -159,11 +162,12 @@ mod tests {
 
     #[test]
     fn other_work_of_the_instance_does_not_excuse_a_blocked_login() {
-        let (starved, blocked) = ((LoginObstacle::Unknown, true), (LoginObstacle::Unknown, false));
-        let locked = (LoginObstacle::CatalogLock, false);
-        let looks = [blocked, starved, blocked, starved, locked, starved, starved];
-        assert_eq!(hangs(&looks, false), [false, false, true, true, false, false, false]);
-        assert_eq!(hangs(&looks, true), [false; 7]);
+        let (starved, blocked) =
+            ((Some(LoginObstacle::Unknown), true), (Some(LoginObstacle::Unknown), false));
+        let (locked, unanswered) = ((Some(LoginObstacle::CatalogLock), false), (None, true));
+        let looks = [blocked, starved, blocked, starved, unanswered, locked, starved, starved];
+        assert_eq!(hangs(&looks, false), [false, false, true, true, true, false, false, false]);
+        assert_eq!(hangs(&looks, true), [false; 8]);
         let first_hang = hangs(&[starved; 40], true).iter().position(|hangs| *hangs);
         assert_eq!(first_hang, Some((HANG_AFTER + OVERLOAD_PATIENCE).as_secs() as usize));
     }

@@ -55,6 +55,7 @@ async fn a_lock_table_that_a_tenant_has_filled_is_no_fault() {
     let refusal =
         SqlSession::open(&primary.paths().sockets, SqlPurpose::Quick).await.err().expect("a refusal");
     assert!(refusal.is_busy(), "{refusal}");
+    primary.probe_login(Duration::ZERO);
     eventually("the probe has seen the full table", || async { primary.is_lock_table_full() }).await;
     tenant.batch_execute("SELECT pg_advisory_unlock_all()").await.unwrap();
     eventually("the probe has logged in", || async { !primary.is_lock_table_full() }).await;
