@@ -36,9 +36,12 @@ impl OsProcess {
         is_living(self.state)
     }
 
+    /// Standard streams do not count, because an instance's log is a socket too.
     pub fn has_socket(&self) -> bool {
         let descriptors = std::fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten().flatten();
-        let mut targets = descriptors.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
+        let own = descriptors
+            .filter(|descriptor| !matches!(descriptor.file_name().to_str(), Some("0" | "1" | "2")));
+        let mut targets = own.filter_map(|descriptor| std::fs::read_link(descriptor.path()).ok());
         targets.any(|target| target.to_string_lossy().starts_with("socket:"))
     }
 
@@ -206,6 +209,21 @@ mod tests {
         assert!(names("quorate node --config /tmp/q-1/n1/node.toml", "/tmp/q-1"));
         assert!(names("quorate demo --dir /tmp/q-1 --nodes 4", "/tmp/q-1"));
         assert!(!names("quorate demo --dir /tmp/q-12", "/tmp/q-1"));
+    }
+
+    #[test]
+    fn a_log_is_no_connection() {
+        let (log, _reader) = std::os::unix::net::UnixStream::pair().unwrap();
+        for (script, has_socket) in [("echo; read line", false), ("exec 3>&2; echo; read line", true)] {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut child =
+                command.stderr(std::os::fd::OwnedFd::from(log.try_clone().unwrap())).spawn().unwrap();
+            child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            let found = OsProcess::of(child.id()).unwrap().has_socket();
+            child.wait().unwrap();
+            assert_eq!(found, has_socket, "{script}");
+        }
     }
 
     #[test]

@@ -43,9 +43,10 @@ fn scrub_and_damage(busy: Duration) {
         let view = table.until_repaired(cluster, victim).await?;
 
         let primary = view.primary()?;
+        // The new voter causes a comparison of the files, which could move the primary during a later login.
+        let session = cluster.nodes()[0].app().session().await?;
         table.damage(primary, FileDamage::Delete)?;
         // A backend that has the file open does not notice until a change of the table makes it open the file again.
-        let session = cluster.nodes()[0].app().session().await?;
         let read = session.run(&format!("ALTER TABLE damaged ADD unused int; {}", damage::DIGEST)).await;
         let error = read.err().context("the deleted file was read")?;
         ensure!(error.to_string().contains("could not open file"), "{error}");
