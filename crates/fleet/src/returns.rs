@@ -59,7 +59,8 @@ impl PrimaryReturns {
     }
 }
 
-/// The nodes that a primary has last left by a failover. A new leader knows no more of who was away.
+/// The nodes that lost a primary in its database's latest move, if that was a failover. A new leader has no other record
+/// of who was away.
 pub(crate) fn left_by_failover(map: &PartitionMap) -> impl Iterator<Item = NodeId> {
     let moves =
         map.events.iter().filter(|event| matches!(event.kind, EventKind::Failover | EventKind::Switchover));

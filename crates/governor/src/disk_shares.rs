@@ -61,7 +61,7 @@ struct RateLimit {
 
 impl RateLimit {
     fn raise(&mut self, heaviest_rate: u64) {
-        // Every cut after the first only lets the disk catch up, as after a checkpoint.
+        // Return at once to half the overload rate. Deeper cuts were needed only to drain the disk's backlog.
         self.rate = self.rate.max(self.overload_rate / 2);
         if heaviest_rate > self.rate / 4 * 3 {
             // The limit rises slowly near the rate that overloaded the disk, because reaching that rate again delays commits.
@@ -76,7 +76,8 @@ impl RateLimit {
 pub fn vacuum_delay_ms(wal_rate: u64) -> u64 {
     /// What autovacuum may write between two pauses, with PostgreSQL's default costs.
     const BYTES_A_ROUND: u64 = 80 << 10;
-    /// PostgreSQL's default, and its default before version 12. A worker of 15 keeps its pause for a whole table.
+    /// From PostgreSQL's default to its default before version 12. A longer pause would last too long on 15, where a
+    /// worker keeps its pause until its table is done.
     const RANGE_MS: (u64, u64) = (2, 20);
     (2 * BYTES_A_ROUND * 1_000 / wal_rate.max(1)).next_power_of_two().clamp(RANGE_MS.0, RANGE_MS.1)
 }

@@ -96,7 +96,7 @@ pub async fn sync(tenancy: &Tenancy, id: DatabaseId, reason: SyncReason) -> Resu
     let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
     locked.extend((is_password_due && !has_password).then(|| admin.to_owned()));
     let is_equipped = state.seen.as_ref().is_some_and(|(seen, _)| seen.is_equipped_like(&signature));
-    // The last sync before the database is left alone must see everything.
+    // Look inside once more after the database becomes idle, because later syncs are skipped.
     let is_inside_due =
         |at: Instant| !gate.is_idle_since(at) && (at.elapsed() > INSIDE_EVERY || gate.is_idle_since(began));
     if is_session || is_new || !is_equipped || state.inside_at.is_none_or(is_inside_due) {

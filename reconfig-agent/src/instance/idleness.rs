@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// An instance is idle after this time without use.
 const IDLE_AFTER: Duration = Duration::from_secs(50);
-/// With an archive's query each minute, that makes one query in ten seconds.
+/// Five probes and the archiver's one query a minute make one query in ten seconds.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(12);
 
 /// Writes without a client count as use once they span this time. Those of one automatic ANALYZE rarely do.

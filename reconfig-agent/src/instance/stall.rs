@@ -32,7 +32,7 @@ const SUSPECT_AFTER: Duration = Duration::from_millis(800);
 const WRITE_DEADLINE: Duration = Duration::from_millis(2_000);
 /// The same behind another process, which has waited for the rest of both limits already.
 const LATE_WRITE_DEADLINE: Duration = Duration::from_millis(300);
-/// A wait is dated from the sample before, but that of an idle instance is older than any wait.
+/// A wait counts from the previous sample, but from at most this long ago, because an idle instance is sampled rarely.
 const LONGEST_BACKDATING: Duration = Duration::from_secs(1);
 const WAITERS: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
     WHERE wait_event_type IN ('IO', 'LWLock') AND wait_event ~* '^wal(write|sync|init|insert|buf)')";

@@ -17,7 +17,7 @@ const SLOW_PADDING_MS: u64 = 60;
 /// A probe's padding takes this long at about 2.5 Mbit/s in one direction. A busy node also causes such delays, but
 /// it delays small calls as often, and answers some probes at once.
 pub(super) const COSTLY_PADDING_MS: u64 = 30;
-/// A link becomes slow once the padding of so many of its last eight probes was costly. Half as many keep it slow.
+/// A link is slow once this many of its last eight padded probes were late. It stays slow while half as many are.
 const COSTLY_PROBES: u32 = 6;
 /// A link that has stalled for this long is slow if it goes on answering late.
 const LONG_STALL_MS: u64 = 1_250;
