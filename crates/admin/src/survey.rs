@@ -12,6 +12,8 @@ use quorate_model::backups::ArchiveRecord;
 use quorate_model::disk::Size;
 use quorate_model::imports::{IMPORT_STATE, STALLED};
 use quorate_model::settings::RECOVERY_TIME;
+use quorate_model::sleep::SLEPT_LOST_SLOT;
+use quorate_model::violations::{MapViolation, ViolationKind};
 use quorate_model::{
     Database, DatabaseId, DiskReport, DiskState, GateReport, NodeFault, NodeId, NodeRecord, NodeVerdicts,
     PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
@@ -95,6 +97,17 @@ pub fn of_geo(row: &GeoRow) -> Option<Problem> {
         ProblemSubject::Geo { server: row.server.clone(), database: row.database.clone() },
         kind,
     ))
+}
+
+pub fn of_violation(MapViolation { server, database, kind }: MapViolation) -> Problem {
+    let kind = match kind {
+        ViolationKind::MissingTier { tier } => ProblemKind::TierMissing { tier: statement_name(&tier) },
+        ViolationKind::ContradictoryLimits { reason } => ProblemKind::LimitsContradict { reason },
+        ViolationKind::NameInBothRegions { region } => ProblemKind::NameInBothRegions { region },
+        ViolationKind::InterimName => ProblemKind::InterimName,
+        ViolationKind::Reported { region, text } => ProblemKind::OtherRegionInconsistent { region, text },
+    };
+    Problem::new(ProblemSubject::Geo { server, database }, kind)
 }
 
 /// A loss that no replica can repair.
@@ -418,7 +431,9 @@ impl ClusterSurvey<'_> {
         } else if self.map.waits_for_turn(database, self.now_ms) {
             Some(ProblemKind::WakeQueued)
         } else if working >= database.copies as usize {
+            let lost_slot = self.map.database_fact(database.id, SLEPT_LOST_SLOT);
             self.archive(database)
+                .or(lost_slot.map(|slot| ProblemKind::SlotLost { slot: statement_name(slot) }))
         } else if working > database.current.k as usize {
             Some(ProblemKind::CopiesMissing { missing: self.missing_copies(database) })
         } else {

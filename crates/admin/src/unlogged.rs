@@ -5,6 +5,7 @@ use crate::fleet::inspect_node;
 use crate::inspection::InspectUnloggedTables;
 use crate::statement::StatementContext;
 use futures::{StreamExt, stream};
+use quorate_model::facts::travel::with_rule;
 use quorate_model::settings::BALANCE;
 use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, SettingOwner, SqlError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// This database fact holds the list of unlogged tables while the database sleeps, or [`NO_TABLES`].
-pub const SLEPT_TABLES: &str = "sleep.unlogged_tables";
+pub const SLEPT_TABLES: &str = with_rule("sleep.unlogged_tables");
 /// Stands for an empty list, since an empty value deletes the fact. A real name always contains a dot.
 pub const NO_TABLES: &str = "none";
 

@@ -4,13 +4,13 @@ use quorate_archive::archive::{ABOUT, Archive};
 use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::keys::Keyring;
 use quorate_model::backups::{FormerServer, REPLACED};
+use quorate_model::facts::travel::is_setting;
 use quorate_model::parameters::Parameters;
 use quorate_model::roles::ServerRoles;
 use quorate_model::settings::{Setting, TIER};
 use quorate_model::shared::CopyOnWrite;
-use quorate_model::tenants::{BY_TENANT, OPTION_PREFIX};
 use quorate_model::{
-    Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, SettingOwner, TlsRule,
+    Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, SettingOwner, TlsRule, TravelPath,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -100,12 +100,8 @@ fn cluster_of(map: &PartitionMap) -> String {
 
 impl DatabaseDescription {
     pub fn of(map: &PartitionMap, database: &Database) -> Option<DatabaseDescription> {
-        let facts_that = |is_meant: &dyn Fn(&str) -> bool| {
-            let all = map.database_facts.get(&database.id).into_iter().flatten();
-            all.filter(|(name, _)| is_meant(name))
-                .map(|(name, value)| (name.clone(), value.clone()))
-                .collect()
-        };
+        let mut facts = TravelPath::Restore.carried(map.database_facts.get(&database.id));
+        facts.retain(|name, _| !is_setting(name));
         let (server, replaced) =
             (map.servers.get(&database.server)?, map.database_value(database.id, &REPLACED));
         Some(DatabaseDescription {
@@ -116,9 +112,7 @@ impl DatabaseDescription {
             roles: map.tenants.roles.get(&database.server).cloned().unwrap_or_default(),
             name: database.name.clone(),
             options: database.options,
-            facts: facts_that(&|name| {
-                name.starts_with("postgres.") || name.starts_with(OPTION_PREFIX) || name == BY_TENANT.0
-            }),
+            facts,
             settings: map.setting_facts(database.id),
             inherited: Some(InheritedSettings::of(map, server, database)),
             replaces: replaced

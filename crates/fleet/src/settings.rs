@@ -4,7 +4,7 @@ use quorate_model::facts::FactKey;
 use quorate_model::{PartitionMap, SettingOwner, settings};
 
 /// A fact of a node: the bytes of its replicas' disk that the file system keeps for itself.
-pub const RESERVED_DISK_FACT: FactKey<u64> = FactKey::new("machine.disk_reserved_bytes");
+pub const RESERVED_DISK_FACT: FactKey<u64> = FactKey::for_node("machine.disk_reserved_bytes");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FleetSettings {

@@ -137,5 +137,8 @@ pub async fn of_switch(
         };
         Some(format!("{}: {why}", theirs.name))
     };
-    missing_tiers(&map, manifest).into_iter().chain(manifest.databases.iter().filter_map(problem)).collect()
+    let mut problems = missing_tiers(&map, manifest);
+    problems.extend(manifest.databases.iter().filter_map(problem));
+    problems.extend(map.obstacle_to_switch(server.id).filter(|_| problems.is_empty()));
+    problems
 }

@@ -29,8 +29,9 @@ const GREET_EVERY: Duration = Duration::from_secs(30);
 /// The manifests of one answer end with the one that passes this size.
 const MANIFEST_BYTES: usize = 1 << 20;
 const PLACEMENTS_AT_ONCE: usize = 16;
-/// A switch whose databases have not stopped by then is given up.
-pub const DRAIN_LIMIT: Duration = Duration::from_secs(30);
+const DRAIN_LIMIT: Duration = Duration::from_secs(30);
+/// Sleeping databases wake for a switch, a few at a time.
+const WAKE_ALLOWANCE: Duration = Duration::from_secs(2);
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum LeaderTask {
@@ -349,13 +350,20 @@ impl RegionSwitch {
     }
 }
 
+/// A switch whose databases have not stopped within this time is given up.
+pub fn drain_limit(map: &PartitionMap, server: ServerId) -> Duration {
+    let sleepers = map.geo_databases(server).filter(|database| map.is_closed_for_sleep(database, unix_ms()));
+    DRAIN_LIMIT + WAKE_ALLOWANCE * sleepers.count() as u32
+}
+
 async fn find_objection(node: &GeoNode, server: ServerId) -> Option<String> {
+    let limit = drain_limit(&node.map(), server);
     let mut watch = node.link.map.watch();
     let stopped =
         async { watch.wait_for(|map| map.handover_ends(server).is_some()).await.ok().map(|map| map.clone()) };
-    let map = timeout(DRAIN_LIMIT, stopped).await.ok().flatten();
+    let map = timeout(limit, stopped).await.ok().flatten();
     match map.and_then(|map| news_of_server(&map, server).zip(map.handover_ends(server))) {
-        None => Some(format!("its databases did not stop within {} s", DRAIN_LIMIT.as_secs())),
+        None => Some(format!("its databases did not stop within {} s", limit.as_secs())),
         Some(((region, news), ends)) => {
             let ends = ends.into_iter().map(|(id, end)| (id, end.lsn)).collect();
             let problems = ask_problems(node, &region, (news, BTreeMap::new()), Some(ends)).await;

@@ -1,7 +1,7 @@
 //! What operators order: copies, a planned switch, a forced failover.
 
 use crate::context::GeoNode;
-use crate::exchange::{DRAIN_LIMIT, ask_problems, news_of_server};
+use crate::exchange::{ask_problems, drain_limit, news_of_server};
 use crate::pairing::sql_error;
 use crate::progress::{NodeProgress, gather};
 use crate::state::second_best;
@@ -131,7 +131,7 @@ pub async fn switch(node: &GeoNode, server: ServerId) -> Result<(), SqlError> {
         watch.wait_for(|map| map.geo(server).is_none_or(has_ended)).await.ok()?.geo(server).cloned()
     };
     let is_set_apart = |of: &Database| node.map().keeps_surplus(of.id);
-    match timeout(DRAIN_LIMIT + ANSWER_LIMIT, ended).await.ok().flatten() {
+    match timeout(drain_limit(&map, server) + ANSWER_LIMIT, ended).await.ok().flatten() {
         Some(geo) if map.geo_databases(server).any(is_set_apart) => {
             Err(SqlError::wrong_state(format!("a failover was forced in {} before the switch had ended", geo.region))
                 .hint("SHOW GEO lists the databases that this region has kept."))
@@ -180,14 +180,19 @@ pub async fn force(node: &GeoNode, server: ServerId) -> Result<Vec<ForcedDatabas
     let _ = timeout(OPEN_LIMIT, async { node.link.map.watch().wait_for(is_open).await.is_ok() }).await;
     let after = node.map();
     let result = |database: &Database| ForcedDatabase {
-        name: database.name.clone(),
+        name: database.name_at_owner().to_owned(),
         whole_until_ms: copies.get(&database.id).and_then(|copy| copy.whole_until_ms),
         phase: after
             .databases
             .get(&database.id)
             .map(|now| if now.is_read_only() { "read-only" } else { now.phase.name() }),
     };
-    Ok(map.geo_databases(server).map(result).collect())
+    let uncopied = |name| ForcedDatabase { name, whole_until_ms: None, phase: None };
+    Ok(map
+        .geo_databases(server)
+        .map(result)
+        .chain(map.names_without_copy(server).into_iter().map(uncopied))
+        .collect())
 }
 
 #[cfg(test)]

@@ -305,7 +305,12 @@ async fn lay_out(
     let end = catalogue.runs.last().and_then(|run| run.bases.iter().map(|base| base.end).max());
     let found = plan(&catalogue, &RestoreTarget::Lsn(end.ok_or(SeedFailure::NoBase)?))
         .map_err(|_| SeedFailure::NoBase)?;
-    let restore = Restore::prepare(branch, catalogue, found).await?;
+    let map = remote.node.map();
+    let rate = map
+        .databases
+        .get(&instance.database())
+        .and_then(|database| map.limit_setting(database, &settings::COPY_RATE));
+    let restore = Restore::prepare(branch, catalogue, found).await?.with_rate(rate);
     let (needed, _) = restore.base_bytes().await?;
     if let Some(free) = remote.node.parts.backups.free_bytes(RESERVE_PERCENT).filter(|free| *free < needed) {
         return Err(ArchiveError::NoRoom { needed, free }.into());

@@ -66,6 +66,9 @@ features! {
         Verdicts: 0, 10;
         /// A bounded lineage, databases that begin from an image, and primaries that return to their node.
         Density: 0, 10;
+        /// Commands that add no [violation](crate::violations) and are refused for no old one, and other rules for names,
+        /// sleepers, upgrades and drills in two regions.
+        Invariants: 0, 10;
     }
     // The checks of these features are deleted in the next release.
     temporary {

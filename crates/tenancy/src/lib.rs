@@ -36,7 +36,9 @@ pub use context::{Observe, TenancyParts};
 pub use quorate_model::SqlError as Told;
 
 use context::Tenancy;
-use quorate_transport::TypedCalls;
+use quorate_model::{Database, DatabaseId, PartitionMap};
+use quorate_transport::{Peers, TypedCalls};
+use requests::{TenancyCall, TenancyRequest};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -55,12 +57,29 @@ pub fn start(parts: TenancyParts, stop: &CancellationToken) -> Arc<dyn quorate_p
 }
 
 /// Returns when a primary on this node and the map agree on its server's roles and password.
-pub async fn follow_server(
-    peers: &quorate_transport::Peers,
-    database: quorate_model::DatabaseId,
-) -> Result<(), String> {
-    let request = requests::TenancyCall(database, requests::TenancyRequest::Follow);
-    let outcome =
-        peers.ask(peers.me(), request, requests::PATIENCE).await.map_err(|error| error.to_string())?;
-    outcome.map(drop).map_err(|error| error.message)
+pub async fn follow_server(peers: &Peers, database: DatabaseId) -> Result<(), String> {
+    ask_here(peers, database, TenancyRequest::Follow).await.map(drop)
+}
+
+/// The ids of the server's roles that objects of a primary on this node depend on.
+pub async fn needed_roles(
+    peers: &Peers,
+    map: &PartitionMap,
+    database: &Database,
+) -> Result<Vec<u64>, String> {
+    let Some(all) = map.tenants.roles.get(&database.server).filter(|all| !all.roles.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let roles = all.roles.values().map(|role| role.name.clone()).collect();
+    let answer = ask_here(peers, database.id, TenancyRequest::Dependents { roles }).await?;
+    Ok(answer.warnings.iter().filter_map(|needed| Some(all.named(&needed.message)?.0)).collect())
+}
+
+async fn ask_here(
+    peers: &Peers,
+    database: DatabaseId,
+    request: TenancyRequest,
+) -> Result<errors::Outcome, String> {
+    let answer = peers.ask(peers.me(), TenancyCall(database, request), requests::PATIENCE).await;
+    answer.map_err(|error| error.to_string())?.map_err(|error| error.message)
 }

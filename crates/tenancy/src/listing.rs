@@ -13,6 +13,7 @@ use crate::errors::{from_driver, from_json};
 use crate::requests::{PATIENCE, TenancyRequest};
 use properties::{Properties, RowState};
 use quorate_model::facts::FactKey;
+use quorate_model::facts::travel::with_rule;
 use quorate_model::tenants::{FIRST_LISTED_OID, REFUSES_LOGINS, SERVER_DATABASE, unlist};
 use quorate_model::{Command, Database, DatabaseId, PartitionMap, SqlError, TenantCommand};
 use quorate_proxy::sql::server::DatabaseStatement;
@@ -25,9 +26,9 @@ use tokio::time::Instant;
 use tokio_postgres::Client;
 
 /// The database fact with a [`Description`] in JSON. Only a database whose server has others needs it.
-pub const LISTED: &str = "tenant.listed";
+pub const LISTED: &str = with_rule("tenant.listed");
 /// Likewise its size in bytes, rounded so that it rarely changes.
-pub const SIZE: FactKey<u64> = FactKey::new("tenant.size");
+pub const SIZE: FactKey<u64> = FactKey::for_database("tenant.size");
 /// Half of what a database's facts may take.
 const MAX_DESCRIPTION_BYTES: usize = 8 * 1024;
 /// The `datconnlimit` of an invalid database.

@@ -6,6 +6,7 @@
 use crate::context::Tenancy;
 use futures::StreamExt;
 use quorate_model::access::Verifier;
+use quorate_model::regions::servers::IS_DRILL;
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
 use quorate_model::{AccessCommand, Command, Database, DatabaseId, Facts, SqlError};
 use quorate_proxy::{Gate, scram};
@@ -144,7 +145,7 @@ pub async fn follow_removal(
     let Some(server) = map.servers.get(&database.server) else { return Ok(()) };
     let own_names = [server.admin.as_str(), "current_user", "current_role", "session_user"];
     let is_meant = mentioned.contains("password") && own_names.iter().any(|name| mentioned.contains(*name));
-    if !is_meant || map.is_password_due(database.id) {
+    if !is_meant || map.is_password_due(database.id) || map.has_flag(database.id, &IS_DRILL) {
         return Ok(());
     }
     let found = gate.password_of(&server.admin).await;

@@ -5,6 +5,7 @@
 //! map is another database's, and is applied.
 
 mod changes;
+mod drops;
 mod held;
 mod login;
 mod steps;
@@ -14,7 +15,6 @@ pub use login::{check_login, has_changed_logins};
 
 use crate::context::Tenancy;
 use crate::errors::{Outcome, from_driver};
-use crate::requests::TenancyRequest;
 use changes::Baseline;
 use held::{HeldRole, HeldRoles};
 use quorate_model::map::RESERVED_LOGINS;
@@ -24,13 +24,11 @@ use quorate_model::{Command, Database, Event, EventKind, SqlError, TenantCommand
 use quorate_partition_map::MapError;
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
-use std::time::Duration;
 use steps::{RoleStep, StepKind, WantedRole};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-/// A database that takes longer to tell of its dependents keeps the role, without a login.
-const DEPENDENTS_PATIENCE: Duration = Duration::from_secs(3);
+const WHY_LOCAL: &str = "it is a drill, or another region owns its server";
 
 /// After one lock has outlasted the usual wait, further ones must not add up.
 const SHORT_LOCK_WAIT: &str = "SET LOCAL lock_timeout = '5ms'";
@@ -59,27 +57,26 @@ pub async fn follow(
     let is_just_restored = changes::is_just_restored(&tenancy.map(), database.id);
     let changes_in =
         |held: &HeldRoles| if is_just_restored { Vec::new() } else { baseline.changes(held, mentioned) };
-    let dropped = changes_in(&held).into_iter().filter(|change| change.fields.is_none());
-    let roles = Vec::from_iter(dropped.map(|change| change.name));
-    if !roles.is_empty() {
-        let question = TenancyRequest::Dependents { roles };
-        for (other, answer) in
-            tenancy.ask_others(server, |other| other.id != database.id, &question, DEPENDENTS_PATIENCE).await
-        {
-            for SqlError { message: role, .. } in answer.unwrap_or_default().warnings {
-                outcome
-                    .warnings
-                    .extend(run(client, held.steps_to(&baseline.restoring(&role, &held)), locked).await?);
-                held = HeldRoles::read(client, admin).await?;
-                outcome.error = Some(kept_role(&role, &other));
-            }
-        }
+    let is_local = tenancy.map().keeps_roles_local(database);
+    let dropped = changes_in(&held).into_iter().filter(|change| change.fields.is_none() && !is_local);
+    for (role, refusal) in drops::refused(tenancy, database, dropped.collect()).await {
+        outcome.warnings.extend(run(client, held.steps_to(&baseline.restoring(&role, &held)), locked).await?);
+        held = HeldRoles::read(client, admin).await?;
+        outcome.error = Some(refusal);
     }
 
     let roles_now = || tenancy.map().tenants.roles.get(&server).cloned().unwrap_or_default();
     let mut changes = changes_in(&held);
     if !changes.is_empty() {
         tenancy.current_map().await?;
+    }
+    if is_local && !changes.is_empty() {
+        match baseline.keep_local(&held, std::mem::take(&mut changes), &roles_now()) {
+            Some(role) => outcome.error = Some(role_of_server(&role)),
+            None => outcome.warnings.push(SqlError::warning(format!(
+                "the change of roles applies only to this database, because {WHY_LOCAL}"
+            ))),
+        }
     }
     if let Some(role) = baseline.withhold_overruled(&mut changes, &roles_now()).first() {
         outcome.error.get_or_insert(overruled_password(role));
@@ -217,12 +214,10 @@ fn overruled_password(role: &str) -> SqlError {
         .hint("Set the password again.")
 }
 
-fn kept_role(role: &str, database: &str) -> SqlError {
-    SqlError::has_dependents(format!("role \"{role}\" cannot be dropped because some objects depend on it"))
-        .detail(format!(
-            "They are in database {database}. The role is back; all else that the transaction did stays."
-        ))
-        .hint("Run REASSIGN OWNED and DROP OWNED there first, after GRANT of the role to yourself.")
+fn role_of_server(role: &str) -> SqlError {
+    SqlError::wrong_state(format!("role \"{role}\" cannot be changed in this database, because {WHY_LOCAL}"))
+        .detail("The role is as before; all else that the transaction did stays.")
+        .hint("Change it in another database, in the region that owns the server.")
 }
 
 #[derive(PartialEq)]

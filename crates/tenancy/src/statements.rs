@@ -9,12 +9,10 @@ use crate::requests::{PATIENCE, TenancyRequest};
 use quorate_clock::unix_ms;
 use quorate_fleet::{Layout, Placement, SpecialNeeds};
 use quorate_model::needs::NEEDS;
-use quorate_model::tenants::{
-    BY_TENANT, IS_NEW, OPTION_PREFIX, REFUSED_BY_POSTGRES, SERVER_DATABASE, TEMPLATE,
-};
+use quorate_model::tenants::{BY_TENANT, IS_NEW, REFUSED_BY_POSTGRES, SERVER_DATABASE, TEMPLATE};
 use quorate_model::{
     Command, CommandResult, Database, DatabaseId, DatabaseName, Facts, OperationId, OperationState,
-    PartitionMap, Server, SqlError, TenantCommand,
+    PartitionMap, Server, SqlError, TenantCommand, TravelPath,
 };
 use quorate_proxy::SessionFilter;
 use quorate_proxy::sql::quote::identifier;
@@ -275,10 +273,7 @@ impl StatementRun<'_> {
         if let Some(source) = &creation.template {
             let source = self.template(source, &creation).await?;
             needs = map.needs_of(source).map(str::to_owned).collect();
-            let kept = map.database_facts.get(&source).into_iter().flatten();
-            let kept =
-                kept.filter(|(fact, _)| fact.starts_with("postgres.") || fact.starts_with(OPTION_PREFIX));
-            facts.extend(kept.map(|(fact, value)| (fact.clone(), value.clone())));
+            facts.extend(TravelPath::Template.carried(map.database_facts.get(&source)));
             facts.extend([TEMPLATE.entry(source)]);
             template = Some(source);
         }

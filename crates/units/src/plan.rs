@@ -239,7 +239,11 @@ pub fn plan(instance: &UnitInstance, state: &InstanceState) -> Result<Vec<UnitSt
             .filter_map(|name| Some(drop_database(&instance.server, name, state.databases.get(name)?))),
     );
     steps.extend(late);
-    let is_news = |goal: &&SettingGoal| !state.server.is_empty() || goal.shown != GEO.default;
+    // `geo` names either region of the pair, so that the same file applies after a switch.
+    let is_news = |goal: &&SettingGoal| match state.server.is_empty() {
+        true => goal.shown != GEO.default,
+        false => goal.shown != value(has, ".own_region"),
+    };
     let ends_copies = instance.settings.iter().filter(is_geo).any(|goal| goal.shown == GEO.default);
     let guarded = |step| if ends_copies { UnitStep::Drop(Box::new(step)) } else { step };
     steps.extend(

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::instance::SettingGoal;
 use crate::layout::order;
 use crate::script::{literal, split};
 use crate::tenant_list::parse;
@@ -56,6 +57,23 @@ fn shown(instance: &UnitInstance, state: &InstanceState) -> String {
 
 fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(bytes).collect()
+}
+
+#[test]
+fn geo_names_either_region_of_the_pair() {
+    let mut instance = example(&[("tenant", "acme")]).unwrap();
+    instance.settings.retain(|goal| goal.name != "geo");
+    instance.settings.push(SettingGoal {
+        name: "geo".into(),
+        typed: "west".into(),
+        shown: "west".into(),
+        is_alone: true,
+    });
+    let mut state = applied(&instance);
+    state.add("server", "", "geo", "east");
+    assert!(shown(&instance, &state).contains("geo = 'west'"));
+    state.add("server", "", ".own_region", "west");
+    assert_eq!(shown(&instance, &state), "");
 }
 
 #[test]

@@ -10,6 +10,19 @@ use quorate_integration::{
 };
 
 #[test]
+#[ignore = "make test-all"]
+fn a_value_that_was_rolled_back_does_not_break_a_restore() {
+    with_cluster(ClusterOptions { nodes: 3, archive: true, ..ClusterOptions::default() }, async |cluster| {
+        let admin = cluster.admin().await?;
+        admin.rows("ALTER DATABASE demo.app SET shared_preload_libraries = 'absent'").await?;
+        admin.until_row("SHOW STATUS", &[("code", "parameter_rolled_back")], HEAL_LIMIT).await?;
+        quorate_integration::backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
+        admin.run_operation("RESTORE DATABASE demo.app TO demo.copy", HEAL_LIMIT).await?;
+        cluster.wait_healthy("demo.copy", 3, HEAL_LIMIT).await.map(drop)
+    });
+}
+
+#[test]
 fn a_database_is_tuned_under_load() {
     with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;

@@ -340,6 +340,50 @@ fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_role_that_a_sleeper_depends_on_is_not_dropped() {
+    with_cluster(three_nodes(), async |cluster| {
+        let admin = cluster.admin().await?;
+        let app = cluster.nodes()[0].app();
+        admin.run_operation("CREATE DATABASE demo.busy", HEAL_LIMIT).await?;
+        app.session()
+            .await?
+            .run("CREATE ROLE unused; CREATE ROLE web LOGIN; CREATE TABLE t (); GRANT SELECT ON t TO web")
+            .await?;
+        admin.rows_within("SLEEP DATABASE demo.app", HEAL_LIMIT).await?;
+        // The open transaction keeps the memory for one database in use.
+        let holder = app.with_database("busy").session().await?;
+        holder.run("BEGIN; CREATE TABLE held ()").await?;
+        admin
+            .rows("ALTER SERVER demo SET sleep_after = '1 hour'; ALTER CLUSTER SET awake_memory = '100MB'")
+            .await?;
+        let session = app.with_database("busy").session().await?;
+        expect_sqlstate(session.rows("DROP ROLE web").await, "2BP01", "a drop beside a sleeper")?;
+        session.run("DROP ROLE unused").await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_lost_slot_stays_in_the_status_while_its_database_sleeps() {
+    with_cluster(ClusterOptions { archive: true, ..three_nodes() }, async |cluster| {
+        let admin = cluster.admin().await?;
+        admin.run_operation("CREATE DATABASE demo.feed SET (logical = 'on')", HEAL_LIMIT).await?;
+        let session = cluster.nodes()[0].app().with_database("feed").session().await?;
+        session.run("SELECT pg_create_logical_replication_slot('audit', 'pgoutput')").await?;
+        backups::wait_state(&admin, "demo.feed", "ok").await?;
+        admin.run_operation("RESTORE DATABASE demo.feed IN PLACE", HEAL_LIMIT).await?;
+        backups::wait_state(&admin, "demo.feed", "ok").await?;
+        admin.until_row("SHOW STATUS", &[("code", "slot_lost")], HEAL_LIMIT).await?;
+        admin.rows("ALTER DATABASE demo.feed SET sleep_after = '1s'").await?;
+        admin.until_row("SHOW STATUS", &[("code", "slot_lost"), ("state", "asleep")], HEAL_LIMIT).await?;
+        admin.rows_within("DROP SLOT audit OF demo.feed", HEAL_LIMIT).await?;
+        admin.until_row("SHOW DATABASES", &[("database", "feed"), ("phase", "asleep")], HEAL_LIMIT).await?;
+        admin.until_row("SHOW STATUS", &[("state", "healthy")], HEAL_LIMIT).await.map(drop)
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn its_limits_and_scrubs_outlast_its_sleep() {
     with_cluster(three_nodes(), async |cluster| {
         its_limits_hold_after_a_wake(cluster).await.context("limits")?;

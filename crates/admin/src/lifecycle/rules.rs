@@ -130,8 +130,8 @@ pub const DROP_SLOT: LifecycleRule = LifecycleRule::by_local_map(|part| match pa
     Existence(Dropped) => Refuse(Gone),
     Home(Alone | Owned | Switching | Closed | Local) => Run,
     Home(Following) => Refuse(Unavailable),
-    Activity(Awake | FallingAsleep | Waking | Stopped) => Run,
-    Activity(Asleep) => Refuse(Unavailable),
+    Activity(Awake | Stopped) => Run,
+    Activity(FallingAsleep | Asleep | Waking) => WakeFirst { or_else: SqlError::UNAVAILABLE },
 });
 
 /// The request for a scrub is stored, and wakes the database however long that takes.

@@ -405,6 +405,21 @@ problems! {
     GeoEnding { region: String } = "geo_ending", Note, "ending",
         "Replication ends when region {region} has deleted its copies.",
         "If that region is gone for good, run `DROP REGION {region}`.";
+    TierMissing { tier: String } = "tier_missing", Degraded, "inconsistent",
+        "The tier {tier} does not exist in this region, so its limits do not apply here.",
+        "Create it as in the other region, with `CREATE TIER {tier}` and its values.";
+    LimitsContradict { reason: String } = "limits_contradict", Degraded, "inconsistent",
+        "The limits contradict each other in this region: {reason}.",
+        "Give the tier the same values in both regions, or raise cpu_max at the owner.";
+    NameInBothRegions { region: String } = "name_in_both_regions", Degraded, "inconsistent",
+        "Region {region} has a different database of this name, so clients reach one or the other.",
+        "Rename or drop one of them. Rename it as the tenant, or with `DROP DATABASE {target}` and `UNDROP DATABASE {target} AS other`.";
+    InterimName = "interim_name", Degraded, "inconsistent",
+        "The database came from the other region while its name was taken here.",
+        "As the tenant, rename the database that has its name, and then this one.";
+    OtherRegionInconsistent { region: String, text: String } = "other_region_inconsistent", Degraded, "inconsistent",
+        "In region {region}, {text}.",
+        "Run `quorate status` there, which has the next step.";
     GeoKept { reason: String } = "geo_kept", Note, "kept",
         "An earlier copy is kept, because {reason}.",
         "Save what you need from the copy, and then purge it.";

@@ -138,7 +138,8 @@ struct UndropDatabase {
 
 impl AdminStatement for UndropDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let database = self.choice.find(&*session.current_map().await?)?[0];
+        let map = session.current_map().await?;
+        let database = self.choice.find(&map)?[0];
         wait_until_set_aside(session, database).await;
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
@@ -147,6 +148,16 @@ impl AdminStatement for UndropDatabase {
             SqlError::DUPLICATE_DATABASE => error.hint("Choose another name with AS."),
             _ => error,
         })?;
+        if map.is_dropped_copy(database) {
+            let warning = SqlError::warning(
+                "this was a copy of the other region's database, and may lack its last commits and settings",
+            );
+            session
+                .send_notice(
+                    warning.hint("If SHOW DROPPED lists the database in that region, UNDROP there has all."),
+                )
+                .await;
+        }
         wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
         crate::unlogged::warn_after_undrop(session, database).await;
         Ok(StatementResult::Done("UNDROP DATABASE"))

@@ -1,8 +1,5 @@
 //! `SHOW GEO`, and the statements that move a server between two regions.
 
-/// Those that sleep must wake for it, and need memory.
-const SWITCHES_AT_ONCE: usize = 16;
-
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::SettingChanges;
@@ -19,10 +16,13 @@ use quorate_model::regions::servers::{GeoServer, IS_DRILL, OFF};
 use quorate_model::settings::GEO;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
 use quorate_model::{
-    Command, CommandError, DatabaseName, Facts, PartitionMap, Server, SettingOwner, SqlError, lookup,
-    objective,
+    Command, CommandError, DatabaseName, Facts, PartitionMap, Server, SettingOwner, SqlError, TravelPath,
+    lookup, objective,
 };
 use std::sync::Arc;
+
+/// The sleeping databases of these servers wake at the same time.
+const SWITCHES_AT_ONCE: usize = 16;
 
 pub const SHOW: StatementSpec = show!(
     "GEO",
@@ -131,7 +131,7 @@ const FORCE_COLUMNS: &[Column] = &[
     text("database", "Its database."),
     text(
         "state",
-        "open; read-only until its only copy has a second; lost if it had no copy here yet; else its phase.",
+        "open; read-only until its only copy has a second; lost if it had no copy here; else its phase.",
     ),
     text(
         "whole_until",
@@ -353,6 +353,11 @@ impl AdminStatement for ForceFailover {
         let map = session.current_map().await?;
         let (servers, geo) = (self.0.find(&map, |geo| geo.follows() || geo.is_closed())?, session.geo()?);
         let forced = join_all(Vec::from_iter(servers.iter().map(|server| geo.force(server.id)))).await;
+        for (server, databases) in servers.iter().zip(&forced) {
+            if let Ok(databases) = databases {
+                tell_of_failover(session, &map, server, databases).await;
+            }
+        }
         let row = |server: &Server, ForcedDatabase { name, whole_until_ms, phase }| {
             let state = phase
                 .map_or("lost", |phase| if ["stable", "joint"].contains(&phase) { "open" } else { phase });
@@ -364,6 +369,31 @@ impl AdminStatement for ForceFailover {
         let rows = conclude(session, results.collect()).await?;
         session.notice("if the other region still runs, it serves until it hears of this, and keeps those commits as a dropped database".to_owned()).await;
         Ok(StatementResult::Rows { tag: "FORCE FAILOVER", columns: FORCE_COLUMNS, rows })
+    }
+}
+
+/// Names the databases that the failover has renamed, and the earlier copies of those that are lost.
+async fn tell_of_failover(
+    session: &StatementContext,
+    before: &PartitionMap,
+    server: &Server,
+    forced: &[ForcedDatabase],
+) {
+    let server_name = &server.name;
+    for rename in before.failover_renames(server.id).into_iter().filter(|rename| rename.is_local) {
+        let former = before.full_name(&before.databases[&rename.database]);
+        let text = format!("this region's own {former} is now {server_name}.{}", rename.name);
+        session.warn(format!("{text}, because the owner had a database of that name")).await;
+    }
+    for ForcedDatabase { name, .. } in forced.iter().filter(|database| database.phase.is_none()) {
+        if let Some(id) = before.dropped_copy(server.id, name) {
+            let warning = SqlError::warning(format!(
+                "{server_name}.{name} has no current copy here, but an earlier one is kept"
+            ));
+            session
+                .send_notice(warning.hint(format!("UNDROP DATABASE {server_name}.{name} ID {id} opens it.")))
+                .await;
+        }
     }
 }
 
@@ -395,14 +425,8 @@ impl AdminStatement for DrillDatabase {
             ..SpecialNeeds::default()
         };
         let placed = session.layout(&map).await.place_database(&name, &Facts::new(), &special)?;
-        let of_data = map
-            .database_facts
-            .get(&source.id)
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| name.starts_with("postgres."));
         let mut facts = placed.facts;
-        facts.extend(of_data.map(|(name, value)| (name.clone(), value.clone())));
+        facts.extend(TravelPath::Drill.carried(map.database_facts.get(&source.id)));
         facts.extend(objective::as_facts(&[(GEO.name.to_owned(), OFF.to_owned())].into()));
         let no_backups = (
             quorate_model::settings::ARCHIVE.name.to_owned(),

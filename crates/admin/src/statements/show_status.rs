@@ -11,7 +11,7 @@ use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
-use crate::survey::{ClusterSurvey, of_geo, of_missing_backups};
+use crate::survey::{ClusterSurvey, of_geo, of_missing_backups, of_violation};
 use crate::verdicts::{fault_by_heartbeats, fault_problem, is_out_of_sight, merge_verdicts, present_fault};
 use quorate_fleet::Layout;
 use quorate_model::{NodeFault, NodeId, PartitionMap, SettingOwner, SqlError};
@@ -289,12 +289,14 @@ pub(super) async fn audit_problems(context: &dyn AdminContext, map: &PartitionMa
 }
 
 async fn geo_rows(context: &dyn AdminContext, map: &PartitionMap) -> Vec<StatusRow> {
-    let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return Vec::new() };
+    let mut rows = Vec::from_iter(map.violations().into_iter().map(of_violation).map(StatusRow::from));
+    let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return rows };
     let status_row = |row: quorate_geo::GeoRow| {
         let copies = row.copies.map(|copies| format!("{copies}/3"));
         Some(StatusRow { problem: of_geo(&row)?, primary: None, copies })
     };
-    geo.rows().await.unwrap_or_default().into_iter().filter_map(status_row).collect()
+    rows.extend(geo.rows().await.unwrap_or_default().into_iter().filter_map(status_row));
+    rows
 }
 
 fn size(map: &PartitionMap) -> String {

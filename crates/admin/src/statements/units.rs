@@ -118,10 +118,14 @@ impl AdminStatement for ShowUnit {
         };
         if let Some(server) = map.server_named(&self.0) {
             let region = map.geo(server.id).map_or("", |geo| geo.role_name()).to_owned();
+            let peer = map.regions.peers().find(|(name, _)| {
+                map.geo(server.id).is_some_and(|geo| geo.region == **name && !geo.is_ending)
+            });
+            let own_region = peer.map(|(_, peer)| peer.calls_us.clone()).unwrap_or_default();
             add(
                 "server",
                 &server.name,
-                &[(".admin", server.admin.clone()), (".region", region)],
+                &[(".admin", server.admin.clone()), (".region", region), (".own_region", own_region)],
                 set_on(&map, SettingOwner::Server(server), session.role),
             );
             for role in map.tenants.roles.get(&server.id).iter().flat_map(|roles| roles.roles.values()) {

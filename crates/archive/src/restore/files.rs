@@ -14,7 +14,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 const PACKS_AT_ONCE: usize = 4;
@@ -51,8 +53,10 @@ pub async fn write(
     manifest: BaseManifest,
     timelines: &Timelines,
     data: &Path,
+    rate: Option<u64>,
     progress: &watch::Sender<RestoreProgress>,
 ) -> ArchiveResult<()> {
+    let began = Instant::now();
     let (manifest, timelines, data): (_, _, Arc<Path>) = (Arc::new(manifest), timelines.clone(), data.into());
     progress.send_replace(RestoreProgress { total_bytes: manifest.bytes(), written_bytes: 0 });
     let (listed, directory) = (manifest.clone(), data.clone());
@@ -68,6 +72,9 @@ pub async fn write(
             let (object, pack) = (branch.path(&name), branch.get(&name).await?);
             let bytes = blocking(move || write_blocks(&manifest, id, &object, &pack, &data)).await?;
             progress.send_modify(|progress| progress.written_bytes += bytes);
+            if let Some(rate) = rate {
+                keep_to_rate(rate, began, progress).await;
+            }
             Ok(())
         }
     };
@@ -79,6 +86,15 @@ pub async fn write(
         has_failed.store(outcome.is_err(), Ordering::Relaxed);
     }
     outcome
+}
+
+/// Waits until the bytes that are written are due. The progress is repeated meanwhile, so that the wait is no stall.
+async fn keep_to_rate(rate: u64, began: Instant, progress: &watch::Sender<RestoreProgress>) {
+    let due = began + Duration::from_secs_f64(progress.borrow().written_bytes as f64 / rate.max(1) as f64);
+    while Instant::now() < due {
+        tokio::time::sleep_until(due.min(Instant::now() + Duration::from_secs(1))).await;
+        progress.send_modify(|_| {});
+    }
 }
 
 fn make_empty_files(manifest: &BaseManifest, timelines: &Timelines, data: &Path) -> ArchiveResult<()> {

@@ -28,6 +28,8 @@ pub struct Restore {
     catalogue: Arc<Catalogue>,
     plan: RestorePlan,
     timelines: Timelines,
+    /// In bytes a second.
+    rate: Option<u64>,
     /// The standby is ready for its promotion when it has replayed this far.
     pub end: Lsn,
     /// What the standby has last reported.
@@ -46,8 +48,13 @@ impl Restore {
             let end = stop::find(&branch, &catalogue, &plan).await?;
             let timelines = catalogue.timelines.until(end);
             let replayed = watch::Sender::default();
-            Ok(Restore { timelines, branch, catalogue, plan, end, replayed })
+            Ok(Restore { timelines, branch, catalogue, plan, rate: None, end, replayed })
         })
+    }
+
+    /// Limits how many bytes a second [`Restore::lay_out`] writes.
+    pub fn with_rate(self, rate: Option<u64>) -> Restore {
+        Restore { rate, ..self }
     }
 
     pub fn plan(&self) -> &RestorePlan {
@@ -88,7 +95,7 @@ impl Restore {
             loop {
                 let attempt = async {
                     let manifest = self.whole_manifest(base).await?;
-                    files::write(&self.branch, manifest, &self.timelines, data, progress).await
+                    files::write(&self.branch, manifest, &self.timelines, data, self.rate, progress).await
                 };
                 let error = match attempt.await {
                     Ok(()) => return Ok(base),

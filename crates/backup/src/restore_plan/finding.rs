@@ -84,8 +84,10 @@ pub async fn find(
     }
     let record =
         records.iter().find(|record| record.place == restore.source.place).map(|record| (*record).clone());
-    if target == RestoreTarget::Latest && written.is_none() && restore.source.complete_until.is_none() {
-        notices.push(SqlError::warning("the archive has ended, and may lack the last commits before that"));
+    if target == RestoreTarget::Latest {
+        notices.extend(
+            record.as_ref().and_then(|record| map.why_archive_is_behind(record)).map(SqlError::warning),
+        );
     }
     let database = record
         .as_ref()

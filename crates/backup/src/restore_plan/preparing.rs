@@ -8,10 +8,11 @@ use quorate_model::backups::{ArchiveRecord, NewRestore, RESTORED_FROM, Replaceme
 use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
-use quorate_model::settings::{SettingGroup, TIER};
+use quorate_model::settings::SettingGroup;
 use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
 use quorate_model::{
-    CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError, lookup, postgres,
+    BackupCommand, Command, CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError,
+    lookup, postgres,
 };
 
 pub struct FoundSource {
@@ -29,10 +30,54 @@ pub struct ClusterState<'a> {
     pub now_ms: u64,
 }
 
+/// A dropped database's limits cannot be changed any more, so they are left out if they no longer fit.
 pub fn prepare(
     cluster: &ClusterState<'_>,
     request: &RestoreRequest,
     source: &FoundSource,
+    operator: &str,
+    notices: &mut Vec<SqlError>,
+) -> Result<NewRestore, SqlError> {
+    let earlier_notices = notices.len();
+    let restore = prepare_from(cluster, request, source, &source.description.settings, operator, notices);
+    let refusal = match &restore {
+        Ok(restore) => {
+            let command = Command::Backup(BackupCommand::Restore(Box::new(restore.clone())));
+            cluster.map.clone().apply(command).err().map(SqlError::from)
+        }
+        Err(error) => Some(error.clone()),
+    };
+    let is_of_limits =
+        |error: &SqlError| [SqlError::NO_RESOURCES, SqlError::INVALID_VALUE].contains(&&*error.code);
+    let Some(refusal) = refusal.filter(|error| is_of_limits(error) && !request.with_settings) else {
+        return restore;
+    };
+    let mut settings = source.description.settings.clone();
+    settings.retain(|name, _| {
+        SettingGroup::Limits.settings().all(|limit| name.strip_prefix(FACT_PREFIX) != Some(limit.name))
+    });
+    let mut other_notices = Vec::new();
+    match prepare_from(cluster, request, source, &settings, operator, &mut other_notices) {
+        Ok(unlimited) if restore.as_ref().ok().is_none_or(|limited| limited.facts != unlimited.facts) => {
+            notices.truncate(earlier_notices);
+            notices.extend(other_notices);
+            notices.push(SqlError::warning(format!(
+                "{} will not have its own limits: {}",
+                request.target(),
+                refusal.message
+            )));
+            Ok(unlimited)
+        }
+        _ => restore,
+    }
+}
+
+/// `archived_settings` count only if the source is not in the map.
+fn prepare_from(
+    cluster: &ClusterState<'_>,
+    request: &RestoreRequest,
+    source: &FoundSource,
+    archived_settings: &Facts,
     operator: &str,
     notices: &mut Vec<SqlError>,
 ) -> Result<NewRestore, SqlError> {
@@ -71,17 +116,17 @@ pub fn prepare(
     // What takes a database's place keeps that one's settings, wherever its data is from.
     let owner = replaced.or(map.databases.get(&about.id).filter(|_| is_same_server));
     let kept = owner.and_then(|owner| DatabaseDescription::of(map, owner));
-    let settings = kept.as_ref().map(|kept| kept.settings.clone());
-    // A tier of a dropped database may be gone.
-    let is_limit = |name: &str| {
-        SettingGroup::Limits.settings().any(|limit| name.strip_prefix(FACT_PREFIX) == Some(limit.name))
-    };
-    let is_kept = |(name, value): &(String, String)| match request.with_settings {
-        true => name.strip_prefix(FACT_PREFIX) != Some(TIER.name) || map.tier(value).is_some(),
-        false => is_same_server && !is_limit(name),
-    };
-    let former = || about.settings.clone().into_iter().filter(is_kept).collect();
-    facts.extend(settings.unwrap_or_else(former));
+    let former_server = about.former_server();
+    let has_its_roles =
+        is_same_server || server.is_none_or(|server| former_server.is_continued_by(&map.backups, server.id));
+    // A server that a restore creates again in its own cluster counts as the same.
+    let has_its_settings = request.with_settings || has_its_roles && about.is_of_cluster(map);
+    let former = has_its_settings.then_some(archived_settings);
+    facts.extend(kept.as_ref().map(|kept| &kept.settings).or(former).cloned().unwrap_or_default());
+    if let Some(tier) = map.remove_missing_tier(&mut facts) {
+        notices
+            .push(SqlError::warning(format!("{target} will not have the tier {tier}, which does not exist")));
+    }
     let as_of = found.as_of.map_or_else(|| found.end.to_string(), shown);
     let source_name = format!("{}.{}", about.server.name, about.name);
     let origin =
@@ -90,14 +135,12 @@ pub fn prepare(
     let placement = place(cluster, request, source, &mut facts, notices)?;
     let only_if_lost = request.goal == RestoreGoal::Recovery;
     let by = format!("operator {operator}, by a restore");
-    let former_server = about.former_server();
-    let has_its_roles =
-        is_same_server || server.is_none_or(|server| former_server.is_continued_by(&map.backups, server.id));
     if !has_its_roles {
         let what = "the roles in the data are not those of that server: they stay the database's own";
         notices.push(SqlError::warning(format!("{what}, and the passwords of the restored time log in")));
     }
-    if !request.with_settings
+    let gets_server_settings = request.with_settings || has_its_settings && server.is_none();
+    if !gets_server_settings
         && map.policy_over(Some(&facts), server.map(|server| server.id)).address.is_none()
     {
         notices

@@ -35,6 +35,18 @@ impl PartitionMap {
         placement: &[NodeId],
         now_ms: u64,
     ) -> Result<CommandResult, CommandError> {
+        self.check_free_in_other_region(self.id_of_server(server.to_owned())?, &name)?;
+        self.add_record(server, name, placement, now_ms)
+    }
+
+    /// Without the check for the other region, so that a copy can have its owner's name.
+    pub(super) fn add_record(
+        &mut self,
+        server: &str,
+        name: String,
+        placement: &[NodeId],
+        now_ms: u64,
+    ) -> Result<CommandResult, CommandError> {
         let server_id =
             self.server_named(server).ok_or_else(|| CommandError::NoSuchServer(server.to_owned()))?.id;
         if self.database_named(server, &name).is_some() {

@@ -1,13 +1,12 @@
 //! The cutover of a database that is being imported, which may take another's place.
 
-use super::tenants::OPERATORS_NAME;
 use crate::backups::REPLACED;
 use crate::imports::{
     CUTOVER, CutoverStep, FROZEN_TERM, FROZEN_UNTIL, IMPORT_LIKE, IMPORT_SOURCE, IMPORT_STATE, logical_fact,
 };
 use crate::slots::{SLOT_NAMES, is_of_import};
-use crate::tenants::{BY_TENANT, IS_NEW};
-use crate::{CommandError, CommandResult, Database, DatabaseId, Facts, PartitionMap};
+use crate::tenants::IS_NEW;
+use crate::{CommandError, CommandResult, Database, DatabaseId, Facts, PartitionMap, TravelPath};
 
 type Applied = Result<CommandResult, CommandError>;
 
@@ -84,13 +83,11 @@ impl PartitionMap {
     /// As after a restore in place, so that it is undone in the same way.
     fn replace_original(&mut self, id: DatabaseId, by: String, now_ms: u64) -> Applied {
         let Database { id: former, options, .. } = *self.original_of(id)?;
-        let mut facts =
-            Facts::from_iter(self.setting_facts(id).into_keys().map(|name| (name, String::new())));
-        facts.extend(self.setting_facts(former));
-        facts.remove(&logical_fact());
-        for name in [BY_TENANT.0, OPERATORS_NAME] {
-            facts.insert(name.to_owned(), self.database_fact(former, name).unwrap_or_default().to_owned());
-        }
+        let carried =
+            |database| self.carried_by_all_nodes(TravelPath::Upgrade, self.database_facts.get(&database));
+        let mut facts = carried(id);
+        facts.values_mut().for_each(String::clear);
+        facts.extend(carried(former));
         // Logins wait until the instance has the name.
         facts.extend([REPLACED.entry(former), IS_NEW.entry(true)]);
         // Should the original come back, it drops the upgrade's slot with that.

@@ -27,6 +27,7 @@ mod transition;
 pub use names::{check_database_name, check_name, check_node_name};
 
 use crate::map::{MAX_ARCHIVE_EVENTS, MAX_EVENTS, MAX_THROTTLING_EVENTS};
+use crate::release::ReplayedFeature;
 use crate::{
     Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind,
     Facts, PartitionMap,
@@ -38,7 +39,7 @@ impl PartitionMap {
         self.check_owner(&command)?;
         match command {
             Command::Access(crate::AccessCommand::AdoptPassword { database, .. })
-                if self.databases.get(&database).is_some_and(|of| self.follows_region(of.server)) =>
+                if self.refuses_own_password(database) =>
             {
                 self.reset_password(database);
                 Ok(CommandResult::Done)
@@ -143,6 +144,15 @@ impl PartitionMap {
                 Ok(applied)
             }
         }
+    }
+
+    fn refuses_own_password(&self, id: DatabaseId) -> bool {
+        self.databases.get(&id).is_some_and(|database| {
+            match self.supports_replayed(ReplayedFeature::Invariants) {
+                true => self.keeps_roles_local(database),
+                false => self.follows_region(database.server),
+            }
+        })
     }
 
     fn record(&mut self, mut event: Event) {

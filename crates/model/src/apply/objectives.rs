@@ -3,6 +3,8 @@
 use super::facts::merged;
 use super::names::check_name;
 use crate::objective::{BUILT_IN_TIERS, FACT_PREFIX, MAX_TIERS, ObjectiveOwner, TIER, as_facts};
+use crate::release::ReplayedFeature;
+use crate::violations::ViolationKind;
 use crate::{CommandError, CommandResult, Database, Facts, NodeId, PartitionMap};
 use std::collections::BTreeSet;
 
@@ -27,7 +29,7 @@ impl PartitionMap {
 
     pub(super) fn drop_tier(&mut self, name: &str) -> Applied {
         self.own_tier(name)?;
-        if let Some((user, _)) = self.tier_users(self.databases.values()).find(|(_, tier)| tier == name) {
+        if let Some((user, _)) = self.tier_users().find(|(_, tier)| tier == name) {
             return Err(CommandError::Unsafe(format!("tier \"{name}\" is in use by {user}")));
         }
         self.objectives.tiers.remove(name);
@@ -83,15 +85,12 @@ impl PartitionMap {
         self.objectives.tiers.get(name).ok_or_else(|| CommandError::NoSuchTier(name.to_owned()))
     }
 
-    /// The servers, and those of `databases`, that name a tier, each with that tier.
-    fn tier_users<'a>(
-        &'a self,
-        databases: impl Iterator<Item = &'a Database>,
-    ) -> impl Iterator<Item = (String, String)> {
+    /// The servers and databases that name a tier, each with that tier.
+    fn tier_users(&self) -> impl Iterator<Item = (String, String)> {
         let servers = self.servers.values().filter_map(|server| {
             Some((server.name.clone(), self.objectives.servers.get(&server.id)?.get(TIER)?.clone()))
         });
-        servers.chain(databases.filter_map(|database| {
+        servers.chain(self.databases.values().filter_map(|database| {
             let tier = self.own_objective(database).remove(TIER)?;
             Some((self.full_name(database), tier))
         }))
@@ -102,19 +101,30 @@ impl PartitionMap {
         let mut next = self.clone();
         let applied = change(&mut next)?;
         let touched = next.touched_since(self);
-        let unknown = next.tier_users(touched.iter().copied()).find(|(_, tier)| next.tier(tier).is_none());
-        if let Some((_, tier)) = unknown {
-            return Err(CommandError::NoSuchTier(tier));
-        }
-        if let Some(reason) = next.first_contradiction(&touched) {
-            return Err(CommandError::Contradictory(reason));
-        }
+        next.check_limits_since(self, &touched)?;
         let nodes: BTreeSet<NodeId> =
             touched.iter().flat_map(|d| d.replicas.values()).map(|r| r.node).collect();
         for node in nodes {
             if let Some(reason) = self.shortfall(node, self.promised_on(node), next.promised_on(node)) {
                 return Err(CommandError::Unpromisable(reason));
             }
+        }
+        *self = next;
+        Ok(applied)
+    }
+
+    /// Like [`Self::if_promisable`], for a change that must not wait for room on the nodes.
+    pub(super) fn if_no_violation_is_added(
+        &mut self,
+        change: impl FnOnce(&mut PartitionMap) -> Applied,
+    ) -> Applied {
+        let mut next = self.clone();
+        let applied = change(&mut next)?;
+        if self.supports_replayed(ReplayedFeature::Invariants) {
+            let mut touched = next.touched_since(self);
+            // A database that has given its name up would seem to have a new violation.
+            touched.retain(|database| !database.is_dropping());
+            next.check_limits_since(self, &touched)?;
         }
         *self = next;
         Ok(applied)
@@ -134,21 +144,24 @@ impl PartitionMap {
         ids.iter().filter_map(|id| self.databases.get(id)).collect()
     }
 
-    fn first_contradiction(&self, databases: &[&Database]) -> Option<String> {
+    /// Refuses a violation that `earlier` did not have. Before 0.10, any was refused.
+    fn check_limits_since(&self, earlier: &PartitionMap, touched: &[&Database]) -> Result<(), CommandError> {
+        let mut added = self.limit_violations(&Vec::from_iter(self.servers.values()), touched);
+        if !added.is_empty() && earlier.supports_replayed(ReplayedFeature::Invariants) {
+            let before =
+                Vec::from_iter(touched.iter().filter_map(|database| earlier.databases.get(&database.id)));
+            let old = earlier.limit_violations(&Vec::from_iter(earlier.servers.values()), &before);
+            added.retain(|violation| !old.contains(violation));
+        }
+        if let Some(ViolationKind::MissingTier { tier }) = added.first().map(|violation| &violation.kind) {
+            return Err(CommandError::NoSuchTier(tier.clone()));
+        }
         let of_tier = |name: &String| Some(format!("tier {name}: {}", self.tier(name)?.contradiction()?));
-        let mut servers = self.servers.values();
-        let mut databases = databases.iter();
-        (self.objectives.tiers.keys().find_map(of_tier))
-            .or_else(|| {
-                servers.find_map(|s| {
-                    Some(format!("{}: {}", s.name, self.server_objective(s.id).contradiction()?))
-                })
-            })
-            .or_else(|| {
-                databases.find_map(|d| {
-                    Some(format!("{}: {}", self.full_name(d), self.objective(d).contradiction()?))
-                })
-            })
+        let contradiction = self.objectives.tiers.keys().find_map(of_tier);
+        match contradiction.or(added.first().map(ToString::to_string)) {
+            Some(reason) => Err(CommandError::Contradictory(reason)),
+            None => Ok(()),
+        }
     }
 }
 

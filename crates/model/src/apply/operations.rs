@@ -1,5 +1,6 @@
 //! The commands that begin, claim, advance, cancel and end operations.
 
+use crate::facts::travel::with_rule;
 use crate::map::MAX_ENDED_OPERATIONS;
 use crate::operation::{MAX_KEY, may_force_recover};
 use crate::release::ReplayedFeature;
@@ -10,7 +11,7 @@ use crate::{
 };
 
 /// A fact of a database: its latest patient switchover, with the options.
-const SWITCHOVER_OPTIONS: &str = "switchover_options";
+const SWITCHOVER_OPTIONS: &str = with_rule("switchover_options");
 
 impl PartitionMap {
     /// Begins an operation once for each key.

@@ -140,7 +140,7 @@ impl PartitionMap {
         let former = self.database_value(id, &REPLACED);
         let former =
             former.ok_or_else(|| CommandError::WrongPhase("it has replaced no database".to_owned()))?;
-        self.all_or_nothing(|map| {
+        self.if_no_violation_is_added(|map| {
             let since_ms = map.tenants.dropped.get(&former).map_or(now_ms, |kept| kept.at_ms);
             let archives = map.backups.of(former).filter(|record| !record.is_deleting());
             for archive in Vec::from_iter(archives.map(|record| record.id)) {

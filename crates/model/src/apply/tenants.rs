@@ -2,13 +2,20 @@
 
 use super::names::check_database_name;
 use crate::access::{FormerPassword, Verifier};
+use crate::facts::travel::with_rule;
+use crate::objective::FACT_PREFIX;
+use crate::release::ReplayedFeature;
+use crate::settings::GEO;
 use crate::tenants::{
     BY_TENANT, DroppedDatabase, IS_NEW, MAX_DROPPED, MAX_DROPPED_OF_SERVER, SERVER_DATABASE, TenantCommand,
 };
-use crate::{CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, PartitionMap, Phase};
+use crate::{
+    CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, PartitionMap, Phase,
+    TravelPath,
+};
 
 /// A database fact: the name that an operator gave it, once its tenant has changed that.
-pub(super) const OPERATORS_NAME: &str = "tenant.operators_name";
+const OPERATORS_NAME: &str = with_rule("tenant.operators_name");
 
 type Applied = Result<CommandResult, CommandError>;
 
@@ -28,12 +35,16 @@ impl PartitionMap {
                 return self.set_aside(&server, &name, now_ms, by);
             }
             TenantCommand::Undrop { database, name, coordinator, now_ms } => {
+                if let Some(kept) = self.tenants.dropped.get(&database) {
+                    self.check_free_in_other_region(kept.record.server, &name)?;
+                }
                 return self.if_promisable(|map| map.undrop(database, name, coordinator, now_ms));
             }
             TenantCommand::Purge(databases) => self.tenants.dropped.retain(|id, _| !databases.contains(id)),
             TenantCommand::Rename { database, name } => {
                 let record = self.idle_database(database)?;
                 self.check_new_name(record, &name)?;
+                self.check_free_in_other_region(record.server, &name)?;
                 if record.is_read_only() {
                     return Err(CommandError::WrongPhase(format!(
                         "database \"{}\" is read-only",
@@ -140,10 +151,15 @@ impl PartitionMap {
         }
         record.change(DatabaseChange::Elect { coordinator })?;
         self.databases.insert(id, record);
-        let is_new = IS_NEW.entry(true);
-        let facts =
-            kept.facts.clone().into_iter().filter(|(name, _)| name != crate::regions::servers::IS_SURPLUS.0);
-        self.database_facts.insert(id, facts.chain([is_new]).collect());
+        let mut facts = TravelPath::Undrop.carried(Some(&kept.facts));
+        facts.extend([IS_NEW.entry(true)]);
+        // The follower turned `geo` off when it set its copy aside. At the owner, the database gets copies again.
+        let is_owner = self.geo(kept.record.server).is_some_and(|geo| !geo.follows());
+        let had_copies = kept.record.is_following() && !kept.is_surplus();
+        if is_owner && had_copies && self.supports_replayed(ReplayedFeature::Invariants) {
+            facts.remove(&format!("{FACT_PREFIX}{}", GEO.name));
+        }
+        self.database_facts.insert(id, facts);
         self.availability.add_database(id, now_ms);
         // Its former password must not pass for a change.
         self.reset_password(id);

@@ -3,6 +3,7 @@
 pub mod settings;
 
 use crate::facts::FactKey;
+use crate::facts::travel::with_rule;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
     Database, DatabaseId, DatabaseOptions, Facts, Lsn, NodeId, ReplicaId, Server, ServerId, TlsRule,
@@ -29,9 +30,9 @@ const ABSENT: &str = "absent.";
 /// The latest gaps that the map lists.
 pub const MAX_NOTED_GAPS: usize = 8;
 /// A database fact: what it was restored from, in words.
-pub const RESTORED_FROM: &str = "restore.from";
+pub const RESTORED_FROM: &str = with_rule("restore.from");
 /// A database fact: the number of the database whose place it has taken.
-pub const REPLACED: FactKey<DatabaseId> = FactKey::new("restore.replaced");
+pub const REPLACED: FactKey<DatabaseId> = FactKey::for_database("restore.replaced");
 
 /// Empty until all nodes run release 0.8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

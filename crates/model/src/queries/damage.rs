@@ -1,16 +1,17 @@
 //! Which replicas are known to be damaged, and how far a database's scrubs are. Both are facts of the database.
 
 use crate::facts::FactKey;
+use crate::facts::travel::with_rule;
 use crate::{Command, Database, Event, EventKind, Facts, PartitionMap, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-const DAMAGED: &str = "damaged.";
+const DAMAGED: &str = with_rule("damaged.");
 /// Begins a fact for each file that [`Damage::may_have_spread`] in. It outlasts the replica.
-const OVERWRITTEN: &str = "overwritten.";
-const SCRUBBED: &str = "scrubbed";
+const OVERWRITTEN: &str = with_rule("overwritten.");
+const SCRUBBED: &str = with_rule("scrubbed");
 /// Grows with each `CHECK DATABASE`.
-pub const SCRUB_REQUEST: FactKey<u64> = FactKey::new("scrub_request");
+pub const SCRUB_REQUEST: FactKey<u64> = FactKey::for_database("scrub_request");
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

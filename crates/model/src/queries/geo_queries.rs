@@ -1,19 +1,14 @@
 //! What the map tells of the servers and databases that two regions hold.
 
+use crate::facts::travel::TravelPath;
 use crate::regions::news::{DatabaseManifest, ServerManifest, ServerNews};
-use crate::regions::servers::{GeoServer, HandoverEnd, HandoverEnds, OFF, ORIGIN, WHOLE_UNTIL};
-use crate::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
-use crate::{Database, Facts, PartitionMap, Server, ServerId, SettingOwner, objective, settings};
+use crate::regions::servers::{GeoServer, HandoverEnd, HandoverEnds, IS_DRILL, OFF, ORIGIN, WHOLE_UNTIL};
+use crate::tenants::SERVER_DATABASE;
+use crate::{Database, PartitionMap, Server, ServerId, SettingOwner, settings};
 use std::collections::BTreeMap;
 
 /// The entries of a history that an offer has. A replica that is further behind is rebuilt.
 const OFFERED_LINEAGE: usize = 8;
-
-/// Whether a database fact goes to the other region. The others are about replicas, or about backups.
-pub(crate) fn is_copied_fact(name: &str) -> bool {
-    ["postgres.", "tenant.", objective::FACT_PREFIX].iter().any(|prefix| name.starts_with(prefix))
-        && ![IS_NEW.0, TEMPLATE.0].contains(&name)
-}
 
 impl PartitionMap {
     pub fn geo(&self, server: ServerId) -> Option<&GeoServer> {
@@ -31,6 +26,11 @@ impl PartitionMap {
     /// Whether another region owns the server.
     pub fn follows_region(&self, server: ServerId) -> bool {
         self.geo(server).is_some_and(GeoServer::follows)
+    }
+
+    /// Whether a change of roles or passwords in this database must never become its server's.
+    pub fn keeps_roles_local(&self, database: &Database) -> bool {
+        self.follows_region(database.server) || self.has_flag(database.id, &IS_DRILL)
     }
 
     /// Its server's record, if the database is meant to be in both regions. The others stay where they are.
@@ -119,19 +119,18 @@ impl PartitionMap {
             is_ending: geo.is_ending,
             uncopied: uncopied.iter().map(|database| (database.name.clone(), is_shared(database))).collect(),
             whole_until: copied.iter().filter_map(whole).collect(),
+            violations: self.violations_to_report(server, databases),
             digest: 0,
             manifest: (!geo.follows() && !geo.is_ending).then(manifest),
         }
     }
 
     fn manifest_of(&self, database: &Database) -> DatabaseManifest {
-        let mut facts: Facts = self.database_facts.get(&database.id).cloned().unwrap_or_default();
-        facts.retain(|name, _| is_copied_fact(name));
         DatabaseManifest {
             name: database.name.clone(),
             term: database.lineage.last().map_or(database.epoch, |entry| entry.epoch).primary,
             options: database.options,
-            facts,
+            facts: TravelPath::Region.carried(self.database_facts.get(&database.id)),
             password: self.access.passwords.get(&database.id).cloned(),
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! A cutover is an attempt with a number. Once it is cancelled it cannot finish, so its source may then be opened again.
 
-use crate::backups::settings::ArchiveSetting;
 use crate::facts::FactKey;
+use crate::facts::travel::{is_setting, with_rule};
 use crate::objective::FACT_PREFIX;
 use crate::settings::LOGICAL;
 use crate::{Database, DatabaseId, Facts, PartitionMap};
@@ -11,30 +11,27 @@ use crate::{Database, DatabaseId, Facts, PartitionMap};
 pub use crate::tenants::CutoverStep;
 
 /// A database fact: it is being imported, from the database of this name. Its copies in another region have it too.
-pub const IMPORT_SOURCE: &str = "tenant.import_source";
+pub const IMPORT_SOURCE: &str = with_rule("tenant.import_source");
 /// A database fact: the database of this server whose settings it has, and which it may replace.
-pub const IMPORT_LIKE: FactKey<DatabaseId> = FactKey::new("import.like");
+pub const IMPORT_LIKE: FactKey<DatabaseId> = FactKey::for_database("import.like");
 /// A database fact: `following` while its subscription stays connected, else [`STALLED`]. There is none while it is filled.
-pub const IMPORT_STATE: &str = "import.state";
+pub const IMPORT_STATE: &str = with_rule("import.state");
 pub const STALLED: &str = "stalled";
 /// A database fact: the attempt that may finish its import.
-pub const CUTOVER: FactKey<u64> = FactKey::new("import.cutover");
+pub const CUTOVER: FactKey<u64> = FactKey::for_database("import.cutover");
 /// A database fact: the term in which that attempt has frozen the database that it replaces.
-pub const FROZEN_TERM: &str = "import.frozen_term";
+pub const FROZEN_TERM: &str = with_rule("import.frozen_term");
 /// A database fact: no session gets a new backend. It is the attempt's number, and the time after which the map's leader
 /// removes it.
-pub const FROZEN_UNTIL: FactKey<u64> = FactKey::new("import.frozen_until_ms");
+pub const FROZEN_UNTIL: FactKey<u64> = FactKey::for_database("import.frozen_until_ms");
 
 /// Inside an instance: the import's subscription, and the role that owns it.
 pub const SUBSCRIPTION: &str = "quorate_import";
 pub const SUBSCRIBER: &str = "quorate import";
 
 impl PartitionMap {
-    /// The facts that hold a database's own settings and parameters.
+    /// The facts that hold a database's own settings and parameters, and its rollbacks of parameters.
     pub fn setting_facts(&self, database: DatabaseId) -> Facts {
-        let is_setting = |name: &str| {
-            name.starts_with(FACT_PREFIX) || ArchiveSetting::ALL.iter().any(|setting| setting.name() == name)
-        };
         let all = self.database_facts.get(&database).into_iter().flatten();
         all.filter(|(name, _)| is_setting(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
     }

@@ -15,11 +15,11 @@ pub mod postgres;
 mod progress;
 pub mod promises;
 mod readiness;
+pub mod region_changes;
 pub mod setting_values;
 pub mod sleep;
 pub mod slots;
 mod tenant_queries;
 pub mod unstored_end;
 pub mod upgrade;
-
-pub(crate) use geo_queries::is_copied_fact;
+pub mod violations;

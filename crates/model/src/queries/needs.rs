@@ -1,9 +1,10 @@
 //! What a database needs of a node's PostgreSQL beside its major: extensions, locales and ICU. Since 0.7.
 
+use crate::facts::travel::with_rule;
 use crate::{DatabaseId, NodeId, PartitionMap};
 
 /// The database fact with its needs, separated by commas. An extension stands there by its name.
-pub const NEEDS: &str = "postgres.needs";
+pub const NEEDS: &str = with_rule("postgres.needs");
 pub const ICU: &str = "icu:";
 /// Begins the need of a locale.
 pub const LOCALE: &str = "locale:";

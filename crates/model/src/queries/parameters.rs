@@ -3,6 +3,7 @@
 //! A parameter is stored like a setting, under `pg.NAME`, and inherited like one. A value with which a replica did not
 //! start stays stored, and the database's fact `rolled_back.NAME` keeps it from being used.
 
+use crate::facts::travel::with_rule;
 use crate::objective::FACT_PREFIX;
 use crate::release::ReplayedFeature;
 use crate::settings::{EXTENSIONS, MEMORY};
@@ -17,7 +18,7 @@ pub type Parameters = BTreeMap<String, String>;
 pub type ParameterChanges = BTreeMap<String, Option<String>>;
 
 const PREFIX: &str = "pg.";
-const ROLLED_BACK: &str = "rolled_back.";
+pub(crate) const ROLLED_BACK: &str = with_rule("rolled_back.");
 /// Begins a stored value, because an empty fact is none.
 const VALUE_MARK: char = '=';
 const REASON_LIMIT_CHARS: usize = 300;

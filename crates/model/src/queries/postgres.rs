@@ -2,6 +2,7 @@
 //!
 //! Nothing is recorded before every node runs 0.3. What is unknown restricts nothing and causes no warning.
 
+use crate::facts::travel::with_rule;
 use crate::{Database, DatabaseId, Facts, NodeId, PartitionMap, SqlError};
 use std::ops::RangeInclusive;
 
@@ -10,8 +11,8 @@ pub const TESTED_MAJORS: RangeInclusive<u32> = 15..=18;
 
 const INSTALLED: &str = "postgres.installed";
 const OFFERED: &str = "postgres.offered";
-const MAJOR: &str = "postgres.major";
-const COLLATIONS: &str = "postgres.collations";
+const MAJOR: &str = with_rule("postgres.major");
+const COLLATIONS: &str = with_rule("postgres.collations");
 
 /// The facts of a node: each installed major with its collation libraries, and the majors that it offers to new
 /// databases, the preferred one first.

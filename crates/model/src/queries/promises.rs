@@ -7,9 +7,9 @@ use crate::{Database, Facts, NodeId, Objective, PartitionMap, ServerId, Term, Un
 use std::collections::BTreeMap;
 
 /// Facts of a node: thousandths of processors, and bytes of memory and of the replicas' disk.
-pub const CORES_FACT: FactKey<u64> = FactKey::new("machine.millicores");
-pub const MEMORY_FACT: FactKey<u64> = FactKey::new("machine.memory_bytes");
-pub const DISK_FACT: FactKey<u64> = FactKey::new("machine.disk_bytes");
+pub const CORES_FACT: FactKey<u64> = FactKey::for_node("machine.millicores");
+pub const MEMORY_FACT: FactKey<u64> = FactKey::for_node("machine.memory_bytes");
+pub const DISK_FACT: FactKey<u64> = FactKey::for_node("machine.disk_bytes");
 
 /// A secondary only replays, and is charged this part of its primary's processors.
 const SECONDARY_DIVISOR: u64 = 4;
@@ -39,6 +39,13 @@ impl Promised {
 impl PartitionMap {
     pub fn tier(&self, name: &str) -> Option<Objective> {
         built_in(name).or_else(|| Some(Objective::default().under(self.objectives.tiers.get(name)?)))
+    }
+
+    /// Takes a tier that does not exist here out of the facts for a new database, and returns its name.
+    pub fn remove_missing_tier(&self, facts: &mut Facts) -> Option<String> {
+        let name = format!("{FACT_PREFIX}{TIER}");
+        facts.get(&name).filter(|tier| self.tier(tier).is_none())?;
+        facts.remove(&name)
     }
 
     /// What the server's databases inherit.

@@ -4,7 +4,9 @@ use crate::availability::InterruptionCause;
 use crate::backups::RequestedJobKind;
 use crate::damage::SCRUB_REQUEST;
 use crate::facts::FactKey;
+use crate::facts::travel::with_rule;
 use crate::promises::MEMORY_FACT;
+use crate::release::ReplayedFeature;
 use crate::settings::{AWAKE_MEMORY, MEMORY, SCRUB_INTERVAL, SLEEP_AFTER};
 use crate::{
     Command, Database, DatabaseChange, DatabaseId, Facts, Lsn, NodeId, PartitionMap, SettingOwner, parameters,
@@ -13,25 +15,29 @@ use crate::{
 pub use crate::replication::sleep_records::{SleepOffer, WakeCause};
 
 /// Database facts that keep the last [`SleepOffer`].
-pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::new("sleep.signature");
-pub const SLEPT_END: FactKey<u64> = FactKey::new("sleep.end");
-pub const SLEPT_BYTES: FactKey<u64> = FactKey::new("sleep.bytes");
+pub const SLEPT_SIGNATURE: FactKey<u64> = FactKey::for_database("sleep.signature");
+pub const SLEPT_END: FactKey<u64> = FactKey::for_database("sleep.end");
+pub const SLEPT_BYTES: FactKey<u64> = FactKey::for_database("sleep.bytes");
 /// Before a primary offers to sleep, its node records the offer's end in one of these two facts: the first if the archive
 /// has all WAL up to there, and otherwise the second.
-const ARCHIVED_END: FactKey<u64> = FactKey::new("sleep.archived_end");
-const UNARCHIVED_END: FactKey<u64> = FactKey::new("sleep.unarchived_end");
+const ARCHIVED_END: FactKey<u64> = FactKey::for_database("sleep.archived_end");
+const UNARCHIVED_END: FactKey<u64> = FactKey::for_database("sleep.unarchived_end");
+/// The name of a slot that was lost when it last fell asleep.
+pub const SLEPT_LOST_SLOT: &str = with_rule("sleep.lost_slot");
+/// The ids of the server's roles that its objects depended on when it last fell asleep, as a JSON array.
+pub const SLEPT_NEEDED_ROLES: &str = with_rule("sleep.needed_roles");
 /// When it last fell asleep.
-pub const SLEPT_AT: FactKey<u64> = FactKey::new("sleep.slept_ms");
+pub const SLEPT_AT: FactKey<u64> = FactKey::for_database("sleep.slept_ms");
 /// When its wake began, until it is stable again.
-pub const WOKEN_AT: FactKey<u64> = FactKey::new("sleep.woken_ms");
+pub const WOKEN_AT: FactKey<u64> = FactKey::for_database("sleep.woken_ms");
 /// It stays awake until then, and afterwards sleeps as soon as it is idle, whatever `sleep_after` says.
-pub const SLEEP_DUE: FactKey<u64> = FactKey::new("sleep.due_ms");
+pub const SLEEP_DUE: FactKey<u64> = FactKey::for_database("sleep.due_ms");
 /// The last [routine wake](WakeCause::Routine), or the first sleep.
-pub const MAINTAINED_AT: FactKey<u64> = FactKey::new("sleep.maintained_ms");
+pub const MAINTAINED_AT: FactKey<u64> = FactKey::for_database("sleep.maintained_ms");
 
 /// Since when, and when last, a wake has found no memory.
-pub const REFUSED_SINCE: FactKey<u64> = FactKey::new("sleep.refused_since_ms");
-pub const REFUSED_AT: FactKey<u64> = FactKey::new("sleep.refused_ms");
+pub const REFUSED_SINCE: FactKey<u64> = FactKey::for_database("sleep.refused_since_ms");
+pub const REFUSED_AT: FactKey<u64> = FactKey::for_database("sleep.refused_ms");
 
 /// A refusal counts for so long, and is renewed after half of it.
 const REFUSAL_MS: u64 = 10_000;
@@ -78,6 +84,14 @@ impl PartitionMap {
     /// Of a database that sleeps.
     pub fn slept_bytes(&self, database: &Database) -> Option<u64> {
         database.is_asleep().then(|| self.database_value(database.id, &SLEPT_BYTES)).flatten()
+    }
+
+    /// See [`SLEPT_NEEDED_ROLES`]. `None` if it is awake, or fell asleep under release 0.9.
+    pub fn slept_needed_roles(&self, database: &Database) -> Option<Vec<u64>> {
+        serde_json::from_str(
+            self.database_fact(database.id, SLEPT_NEEDED_ROLES).filter(|_| database.is_asleep())?,
+        )
+        .ok()
     }
 
     /// Every acknowledged commit of a database that sleeps is before it.
@@ -139,6 +153,11 @@ impl PartitionMap {
 
     /// What each of its replicas counts for while awake. Databases that never sleep do not count.
     pub fn awake_bytes(&self, database: &Database) -> u64 {
+        // All of a server's databases wake for a switch of regions, and then run as copies, which do not count.
+        let is_switching = self.is_draining(database) || database.handover_end().is_some();
+        if is_switching && self.supports_replayed(ReplayedFeature::Invariants) {
+            return 0;
+        }
         self.limit_setting(database, &SLEEP_AFTER)
             .map_or(0, |_| self.limit_setting(database, &MEMORY).unwrap_or(REPLICA_BYTES))
     }

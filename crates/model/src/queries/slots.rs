@@ -1,5 +1,6 @@
 //! The rules for consumers' logical replication slots, which gates and replica agents share.
 
+use crate::facts::travel::with_rule;
 use crate::settings::LOGICAL;
 use crate::{Database, PartitionMap, ReplicaId, SettingOwner};
 
@@ -18,9 +19,9 @@ pub const RESERVED_SENDERS: u32 = 8;
 /// Beside a primary's socket: the state of its slots, for the SQL functions.
 pub const SLOTS_FILE: &str = "slots.json";
 /// A database fact: the names of its consumers' slots, with commas between them.
-pub const SLOT_NAMES: &str = "slots.names";
+pub const SLOT_NAMES: &str = with_rule("slots.names");
 /// A database fact: it has taken another database's place, and its primary is yet to record these slots as lost.
-pub const LOST_SLOTS: &str = "slots.lost";
+pub const LOST_SLOTS: &str = with_rule("slots.lost");
 /// Of the role, the publication and the slot that an online import has at its source.
 pub const IMPORT_PREFIX: &str = "import_";
 

@@ -30,6 +30,25 @@ impl PartitionMap {
         })
     }
 
+    /// The warning for a restore to the end of this archive, if its database may have had later commits.
+    pub fn why_archive_is_behind(&self, record: &ArchiveRecord) -> Option<&'static str> {
+        if record.life == ArchiveLife::Written {
+            return None;
+        }
+        if record.handed_over().is_some() {
+            return Some(
+                "the archive ends at a switch of regions; later commits are in the other region's backups",
+            );
+        }
+        let is_incomplete = self.complete_until_ms(record).is_none();
+        is_incomplete.then_some("the archive has ended, and may lack the last commits before that")
+    }
+
+    /// Whether a dropped database is only a copy of the other region's, and so may lack its last commits.
+    pub fn is_dropped_copy(&self, id: DatabaseId) -> bool {
+        self.tenants.dropped.get(&id).is_some_and(|kept| kept.record.is_following())
+    }
+
     /// The command that marks the archives of databases that [slept unarchived](Self::slept_unarchived), if any lacks the
     /// mark. It must precede a purge, which deletes the database's facts. The drop itself cannot set the mark, because
     /// stored log entries must keep their effect.

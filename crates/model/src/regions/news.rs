@@ -29,6 +29,8 @@ pub struct ServerNews {
     pub was_planned: bool,
     pub is_ending: bool,
     pub uncopied: UncopiedNames,
+    /// The sender's [violations](crate::violations) of limits, in words. Since 0.10.
+    pub violations: Vec<String>,
     /// From the last forced failover, by database.
     pub whole_until: BTreeMap<String, u64>,
     pub digest: u64,

@@ -2,20 +2,21 @@
 
 use super::ownership::{RegionRole, ServerOwnership};
 use crate::facts::FactKey;
+use crate::facts::travel::with_rule;
 use crate::{Epoch, HistoryEntry, Lsn};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A database fact: where its data began, if that is not this record. See [`crate::PartitionMap::geo_id`].
-pub const ORIGIN: &str = "geo.origin";
+pub const ORIGIN: &str = with_rule("geo.origin");
 /// A fact of a following database: the term of its owner's last promotion.
-pub const OWNER_TERM: FactKey<u64> = FactKey::new("geo.owner_term");
+pub const OWNER_TERM: FactKey<u64> = FactKey::for_database("geo.owner_term");
 /// A database fact: at its last forced failover it had every commit up to then.
-pub const WHOLE_UNTIL: FactKey<u64> = FactKey::new("geo.whole_until");
+pub const WHOLE_UNTIL: FactKey<u64> = FactKey::for_database("geo.whole_until");
 /// A fact of a dropped database: it may have commits that the other region lacks, so only an operator purges it.
-pub const IS_SURPLUS: FactKey<bool> = FactKey::new("geo.surplus");
+pub const IS_SURPLUS: FactKey<bool> = FactKey::for_database("geo.surplus");
 /// A database fact: its template is a following database, of which it keeps everything.
-pub const IS_DRILL: FactKey<bool> = FactKey::new("geo.drill");
+pub const IS_DRILL: FactKey<bool> = FactKey::for_database("geo.drill");
 /// An archive's fact: the timeline and the position at which its database went to the other region.
 pub const HANDED_OVER: &str = "handed_over";
 /// The value of the setting `geo` for what is not copied.
@@ -52,6 +53,9 @@ pub struct GeoServer {
     pub digest: u64,
     /// Those of the other region.
     pub elsewhere: UncopiedNames,
+    /// The [violations](crate::violations) that the other region has reported. Since 0.10.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reported_violations: Vec<String>,
     /// The owner's databases that have no copies here yet.
     pub awaited: std::collections::BTreeSet<String>,
     /// What the follower could not do of the manifest, or why the owner has given its last switch up.

@@ -8,6 +8,7 @@ pub mod roles;
 pub mod server;
 
 use crate::facts::FactKey;
+use crate::facts::travel::with_rule;
 use crate::roles::{RoleChange, ServerRoles};
 use crate::shared::CopyOnWrite;
 use crate::{Database, DatabaseId, Facts, NodeId, ReplicaId, ServerId};
@@ -29,20 +30,20 @@ pub const MAX_DROPPED_OF_SERVER: usize = 100;
 pub const MAX_DROPPED: usize = 10_000;
 
 /// A database fact: it has yet to get its server's roles.
-pub const IS_NEW: FactKey<bool> = FactKey::new("tenant.new");
+pub const IS_NEW: FactKey<bool> = FactKey::for_database("tenant.new");
 /// A database fact: its admin login's password has been read. What the first reading finds in a database of release 0.6
 /// was meant for that database alone, and the applications of the others do not know it.
-pub const HAS_KNOWN_PASSWORD: FactKey<bool> = FactKey::new("tenant.password_known");
+pub const HAS_KNOWN_PASSWORD: FactKey<bool> = FactKey::for_database("tenant.password_known");
 /// A database fact: the tenant has chosen its name. One that is created so is open to all roles, as in PostgreSQL.
-pub const BY_TENANT: FactKey<bool> = FactKey::new("tenant.created");
+pub const BY_TENANT: FactKey<bool> = FactKey::for_database("tenant.created");
 /// A database fact: it has the functions behind the admin login's rights, so statements may be rewritten to call them.
-pub const HAS_HELPERS: FactKey<bool> = FactKey::new("tenant.helpers");
+pub const HAS_HELPERS: FactKey<bool> = FactKey::for_database("tenant.helpers");
 /// A database fact: `ALLOW_CONNECTIONS false`. Its instance allows them all the same, for the daemon.
-pub const REFUSES_LOGINS: FactKey<bool> = FactKey::new("tenant.refuses_logins");
+pub const REFUSES_LOGINS: FactKey<bool> = FactKey::for_database("tenant.refuses_logins");
 /// A database fact: the number of the database that it begins as a copy of.
-pub const TEMPLATE: FactKey<DatabaseId> = FactKey::new("tenant.template");
+pub const TEMPLATE: FactKey<DatabaseId> = FactKey::for_database("tenant.template");
 /// Begins the database facts that hold an option of `CREATE DATABASE`.
-pub const OPTION_PREFIX: &str = "tenant.option.";
+pub const OPTION_PREFIX: &str = with_rule("tenant.option.");
 /// In the error of a creation, it precedes PostgreSQL's objection to the options. Operations store it and nodes exchange it,
 /// so it must not change.
 pub const REFUSED_BY_POSTGRES: &str = "PostgreSQL refuses: ";

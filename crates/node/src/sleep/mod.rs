@@ -11,8 +11,8 @@ use quorate_admin::unlogged::{NO_TABLES, SLEPT_TABLES};
 use quorate_backup::Backups;
 use quorate_clock::unix_ms;
 use quorate_model::settings::SLEEP_AFTER;
-use quorate_model::sleep::{SLEEP_DUE, SleepOffer};
-use quorate_model::{Command, DatabaseId, GateReport, Lsn};
+use quorate_model::sleep::{SLEEP_DUE, SLEPT_LOST_SLOT, SLEPT_NEEDED_ROLES, SleepOffer};
+use quorate_model::{Command, DatabaseId, Facts, GateReport, Lsn};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gate, Gates, SessionControl};
 use quorate_reconfig_agent::agent::{Agent, SleepReadiness};
@@ -179,6 +179,13 @@ impl Sleeper {
             .repeat(watch, |watch| Box::pin(async move { Ok(watch.look()) }))
     }
 
+    /// The status goes on showing a lost slot during the sleep. Empty if there is none.
+    fn lost_slot(&self, id: DatabaseId) -> String {
+        let reports = self.agent.reports().into_iter().filter(|report| report.database == id);
+        let mut slots = reports.filter_map(|report| report.details.slots).flat_map(|all| all.slots);
+        slots.find(|slot| slot.lost.is_some() && !slot.is_temporary).map(|slot| slot.name).unwrap_or_default()
+    }
+
     /// The error is what keeps the database awake.
     async fn prepare(&self, id: DatabaseId) -> Result<SleepOffer, String> {
         let (map, moved) = (self.map.last_known(), || "a change of its primary".to_owned());
@@ -199,11 +206,6 @@ impl Sleeper {
             Ok(tables) => tables,
             Err(_) => String::new(),
         };
-        if map.database_fact(id, SLEPT_TABLES).unwrap_or_default() != tables {
-            let facts = [(SLEPT_TABLES.to_owned(), tables)].into();
-            let record = Command::SetDatabaseFacts { database: id, facts };
-            self.map.propose(record).await.map_err(|error| error.to_string())?;
-        }
         // Budgets and billing use this size for the whole sleep.
         instance.refresh_size().await;
         // The stop has a deadline, past which unlogged tables would be emptied.
@@ -214,6 +216,19 @@ impl Sleeper {
         quorate_tenancy::follow_server(&self.peers, id).await.map_err(|why| format!("its roles: {why}"))?;
         if let Some(why) = gate.sync_trouble.lock().as_ref() {
             return Err(format!("its roles: {why}"));
+        }
+        let map = self.map.last_known();
+        let needed = quorate_tenancy::needed_roles(&self.peers, &map, database).await;
+        let needed = needed.map_err(|why| format!("its roles: {why}"))?;
+        let mut facts = Facts::from([
+            (SLEPT_TABLES.to_owned(), tables),
+            (SLEPT_LOST_SLOT.to_owned(), self.lost_slot(id)),
+            (SLEPT_NEEDED_ROLES.to_owned(), format!("{needed:?}")),
+        ]);
+        facts.retain(|name, value| map.database_fact(id, name).unwrap_or_default() != value);
+        if !facts.is_empty() {
+            let record = Command::SetDatabaseFacts { database: id, facts };
+            self.map.propose(record).await.map_err(|error| error.to_string())?;
         }
         let end = match database.current.is_single() {
             true => Lsn(0),

@@ -195,6 +195,36 @@ impl Baseline {
         names
     }
 
+    /// For a database whose changes never reach its server. Roles that the server lacks become the database's own. Returns
+    /// a role of the server that was changed, which the sync then sets back.
+    pub fn keep_local(
+        &mut self,
+        held: &HeldRoles,
+        changes: Vec<RoleChange>,
+        server: &ServerRoles,
+    ) -> Option<String> {
+        let mut overruled = None;
+        for change in changes {
+            let at_server = match change.id {
+                Some(id) => server.roles.get(&id).and_then(|role| role.fields.as_ref()),
+                None => {
+                    server.named(change.inherited.as_ref().unwrap_or(&change.name)).map(|(_, fields)| fields)
+                }
+            };
+            let Some(RoleFields(at_server)) = at_server else {
+                self.roles.extend(held.named(&change.name).map(|role| (role.oid, KnownRole::of(None, role))));
+                continue;
+            };
+            let differs = |(field, value): (&String, &String)| {
+                at_server.get(field).is_some_and(|wanted| wanted != value)
+            };
+            if change.is_renamed || change.fields.is_none_or(|changed| changed.0.iter().any(differs)) {
+                overruled = Some(change.name);
+            }
+        }
+        overruled
+    }
+
     pub fn orphans(&self) -> BTreeSet<String> {
         self.roles.values().filter(|known| known.is_orphan).map(|known| known.name.clone()).collect()
     }

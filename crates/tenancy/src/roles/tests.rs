@@ -61,6 +61,29 @@ fn an_older_role_stays_its_databases_until_the_admin_login_changes_it() {
 }
 
 #[test]
+fn what_a_drill_does_to_roles_never_reaches_the_server() {
+    let real = held(&[(2, "web", "password=real")]);
+    let mut server = ServerRoles::default();
+    let mut baseline = first(&held(&[]));
+    sync(&mut baseline, &real, &mut server, &[]);
+    let before = server.clone();
+
+    let drilled = held(&[(2, "web", "password=test"), (3, "tester", "password=t")]);
+    let changes = baseline.changes(&drilled, &BTreeSet::new());
+    assert_eq!(baseline.keep_local(&drilled, changes, &server).as_deref(), Some("web"));
+    let steps = drilled.steps_to(&baseline.wanted(&drilled, &server, &[]));
+    assert_eq!(
+        Vec::from_iter(steps.into_iter().map(|step| step.sql)),
+        [r#"ALTER ROLE "web" PASSWORD E'real'"#]
+    );
+
+    // The region has taken the server over.
+    let set_back = held(&[(2, "web", "password=real"), (3, "tester", "password=t")]);
+    assert!(sync(&mut baseline, &set_back, &mut server, &[]).is_empty());
+    assert_eq!(server, before);
+}
+
+#[test]
 fn changes_of_different_fields_in_two_databases_both_hold() {
     let (before, mut server) = (held(&[(2, "max", "password=a login=true")]), ServerRoles::default());
     let (mut ours, mut theirs) = (first(&held(&[])), first(&held(&[])));

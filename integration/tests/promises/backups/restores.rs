@@ -3,6 +3,7 @@
 use super::s3::StoreFault;
 use super::{Scene, below, check_marks, steps};
 use anyhow::{Context, ensure};
+use quorate_integration::admin::AdminRow;
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
@@ -159,7 +160,10 @@ async fn in_place_and_undone(scene: &Scene) -> anyhow::Result<()> {
 
 async fn dropped_with_its_server_and_purged(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
     scene.run("CREATE SERVER shop ADMIN keeper PASSWORD 'secret'").await?;
-    scene.operate("CREATE DATABASE shop.orders").await?;
+    scene
+        .run("ALTER SERVER shop SET archive_keep = '90 days'; ALTER SERVER shop SET BUDGET (sessions = 70)")
+        .await?;
+    scene.operate("CREATE DATABASE shop.orders SET (sessions = 60)").await?;
     let folder = backups::wait_state(&scene.admin, "shop.orders", "ok").await?.text("folder")?;
     let orders = Endpoint::new(scene.app.port, "keeper@shop", "secret", "orders");
     orders.session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;
@@ -169,6 +173,14 @@ async fn dropped_with_its_server_and_purged(cluster: &Cluster, scene: &Scene) ->
     backups::wait_state(&scene.admin, "shop.orders", "dropped").await?;
     scene.operate("RESTORE DROPPED DATABASE shop.orders").await?;
     check_marks(&orders, 1).await?;
+    let settings = scene.admin.rows("SHOW UNIT OF shop").await?;
+    for (name, value) in [("archive_keep", "90"), ("budget_sessions", "70"), ("sessions", "60")] {
+        let is_restored = |row: &AdminRow| {
+            row.text("property").is_ok_and(|found| found == name)
+                && row.text("value").is_ok_and(|found| found.starts_with(value))
+        };
+        ensure!(settings.iter().any(is_restored), "{name} is not {value}: {settings:?}");
+    }
 
     let store = cluster.demo_dir().join("archive");
     let own = backups::wait_state(&scene.admin, "shop.orders", "ok").await?.text("folder")?;

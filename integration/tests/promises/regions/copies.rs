@@ -12,11 +12,11 @@ use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, backups, nemesis, wait};
 use std::time::{Duration, SystemTime};
 
-fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
+pub(super) fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
     Endpoint::new(regions.client_ports(side)[0], "demo", "demo", database)
 }
 
-async fn until_none(
+pub(super) async fn until_none(
     regions: &LocalRegions,
     side: RegionSide,
     statement: &str,

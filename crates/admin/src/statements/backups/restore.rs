@@ -170,9 +170,20 @@ impl AdminStatement for RunRestore {
         for notice in notices {
             session.notice(notice).await;
         }
-        if let Some(inherited) = source.description.inherited.filter(|_| creates_server) {
-            let owner = OwnerName::Server(target.server.clone());
-            restored_settings::apply(session, &owner, &inherited.server, Some(SettingGroup::Access)).await;
+        if let Some(inherited) = source.description.inherited.as_ref().filter(|_| creates_server) {
+            // Another cluster's tiers and store may mean nothing here.
+            let group = (!source.description.is_of_cluster(&map)).then_some(SettingGroup::Access);
+            restored_settings::apply(
+                session,
+                &OwnerName::Server(target.server.clone()),
+                &inherited.server,
+                group,
+            )
+            .await;
+            if group.is_some() {
+                let text = "the server gets neither its limits nor its settings of backups; RESTORE SERVER restores those too";
+                session.notice(text.to_owned()).await;
+            }
         }
         session.operation_started(tag, applied).await
     }

@@ -2,14 +2,14 @@
 
 use super::Changed;
 use crate::apply::facts::merged;
-use crate::queries::is_copied_fact;
 use crate::regions::news::{DatabaseManifest, HeardNews, ServerManifest, ServerNews};
 use crate::regions::ownership::ServerOwnership;
 use crate::regions::servers::{GeoServer, OFF, ORIGIN, OWNER_TERM};
+use crate::release::ReplayedFeature;
 use crate::tenants::SERVER_DATABASE;
 use crate::{
-    CommandError, CommandResult, Database, DatabaseId, Epoch, Extensible, Facts, NodeId, OperationState,
-    PartitionMap, Server, ServerId, check_database_name, objective, settings,
+    CommandError, CommandResult, Database, DatabaseId, Epoch, Extensible, NodeId, OperationState,
+    PartitionMap, Server, ServerId, TravelPath, check_database_name, objective, settings,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,6 +125,15 @@ impl PartitionMap {
     }
 
     fn follow_server(&mut self, id: ServerId, manifest: &ServerManifest) -> Changed {
+        if self.servers[&id].verifier != manifest.verifier.0
+            && self.supports_replayed(ReplayedFeature::Invariants)
+        {
+            // Once this region owns the server, their former password would pass for a new one.
+            let local = self.databases_of(id).filter(|database| !database.is_following());
+            Vec::from_iter(local.map(|database| database.id))
+                .into_iter()
+                .for_each(|id| self.reset_password(id));
+        }
         let ServerManifest { verifier, allow, client_auth, client_ca, .. } = manifest.clone();
         let server =
             Server { verifier: verifier.0, allow, client_auth, client_ca, ..self.servers[&id].clone() };
@@ -153,7 +162,7 @@ impl PartitionMap {
         let (origin, data_loss) = id.rsplit_once('/').ok_or_else(malformed)?;
         let server = self.servers[&server].name.clone();
         let CommandResult::Operation { id: creation, database: local } =
-            self.record_database(&server, theirs.name.clone(), placement, now_ms)?
+            self.add_record(&server, theirs.name.clone(), placement, now_ms)?
         else {
             return Err(malformed());
         };
@@ -173,21 +182,25 @@ impl PartitionMap {
         if theirs.name != SERVER_DATABASE {
             check_database_name(&theirs.name)?;
         }
-        if self.databases.called(&theirs.name, Some(ours.server)).iter().any(|other| other.id != id) {
+        let is_taken =
+            self.databases.called(&theirs.name, Some(ours.server)).iter().any(|other| other.id != id);
+        if is_taken && !self.supports_replayed(ReplayedFeature::Invariants) {
             return Err(name_is_taken());
         }
-        if (&ours.name, ours.options) != (&theirs.name, theirs.options) {
-            let (name, version) = (theirs.name.clone(), ours.version + 1);
+        // All but the name follows even so, because a forced failover opens the copy.
+        let name = if is_taken { &ours.name } else { &theirs.name }.clone();
+        if (&ours.name, ours.options) != (&name, theirs.options) {
+            let version = ours.version + 1;
             self.databases.insert(id, Database { name, version, options: theirs.options, ..ours });
         }
-        let own =
-            self.database_facts.get(&id).into_iter().flatten().filter(|(name, _)| !is_copied_fact(name));
-        let copied = theirs.facts.iter().filter(|(name, _)| is_copied_fact(name));
-        let facts = Facts::from_iter(own.chain(copied).map(|(name, value)| (name.clone(), value.clone())));
+        let mut facts = self.database_facts.get(&id).cloned().unwrap_or_default();
+        let former = self.carried_by_all_nodes(TravelPath::Region, Some(&facts));
+        facts.retain(|name, _| !former.contains_key(name));
+        facts.extend(self.carried_by_all_nodes(TravelPath::Region, Some(&theirs.facts)));
         self.database_facts.insert(id, merged(Some(&facts), [OWNER_TERM.entry(theirs.term)].into())?);
         self.access.passwords.remove(&id);
         self.access.passwords.extend(theirs.password.clone().map(|former| (id, former)));
-        Ok(())
+        if is_taken { Err(name_is_taken()) } else { Ok(()) }
     }
 }
 

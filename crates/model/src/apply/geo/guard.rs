@@ -3,6 +3,7 @@
 use super::Changed;
 use crate::backups::BackupCommand;
 use crate::regions::servers::IS_DRILL;
+use crate::release::ReplayedFeature;
 use crate::{
     AccessCommand, Command, CommandError, Database, ObjectiveOwner, PartitionMap, ServerId, TenantCommand,
 };
@@ -52,6 +53,17 @@ impl PartitionMap {
                     "the server has copies in region \"{}\"; {next}",
                     geo.region
                 )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A name has one home in a pair of regions.
+    pub(crate) fn check_free_in_other_region(&self, server: ServerId, name: &str) -> Changed {
+        match self.region_with_name(server, name) {
+            Some(region) if self.supports_replayed(ReplayedFeature::Invariants) => {
+                let kind = CommandError::DATABASE_KIND;
+                Err(CommandError::AlreadyExists(format!("{kind}\"{name}\" of region \"{region}\"")))
             }
             _ => Ok(()),
         }

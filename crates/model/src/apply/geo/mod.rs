@@ -4,9 +4,12 @@ mod following;
 mod guard;
 
 use crate::backups::ArchiveLife;
+use crate::region_changes::FailoverRename;
 use crate::regions::news::{ForcedCopy, GeoCommand, HeardNews, ServerNews};
 use crate::regions::ownership::{RegionRole, ServerOwnership};
 use crate::regions::servers::{GeoServer, HANDED_OVER, HandoverEnds, IS_SURPLUS, OWNER_TERM, WHOLE_UNTIL};
+use crate::release::ReplayedFeature;
+use crate::violations::{MAX_REPORT_CHARS, MAX_REPORTED};
 use crate::{
     CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, Epoch, Event,
     EventKind, Extensible, Facts, HistoryEntry, NodeId, PartitionMap, Phase, ReplicaId, ReplicaState,
@@ -50,6 +53,9 @@ impl PartitionMap {
                 let geo = self.geo_record(server)?;
                 let next =
                     geo.ownership.drain().filter(|_| !geo.is_ending).ok_or_else(|| self.not_owned(server))?;
+                if let Some(obstacle) = self.obstacle_to_switch(server) {
+                    return Err(CommandError::Unsafe(obstacle));
+                }
                 for id in self.geo_ids(server) {
                     let database = self.idle_database(id)?.clone();
                     // So that the coordinator decides anew.
@@ -215,6 +221,15 @@ impl PartitionMap {
             .ownership
             .force()
             .ok_or_else(|| CommandError::WrongPhase("this region owns it".to_owned()))?;
+        for FailoverRename { database: id, name, is_local } in self.failover_renames(server) {
+            let database = self.database(id)?.clone();
+            if is_local {
+                let reason =
+                    format!("it is called {name} now, because {} had a database of that name", geo.region);
+                self.record_geo(id, self.full_name(&database), reason, now_ms);
+            }
+            self.databases.insert(id, Database { name, version: database.version + 1, ..database });
+        }
         for id in self.geo_ids(server).into_iter().filter(|_| geo.follows()) {
             let changed =
                 || CommandError::WrongPhase("its databases have just changed; try again".to_owned());
@@ -250,7 +265,23 @@ impl PartitionMap {
             now_ms,
         )?;
         self.geo_mut(server)?.trouble = None;
+        if self.supports_replayed(ReplayedFeature::Invariants) {
+            // The names that only the lost region had are free, so that those databases can be restored.
+            let geo = self.geo_mut(server)?;
+            geo.elsewhere.clear();
+            geo.reported_violations.clear();
+        }
         self.reopen(server, coordinator)
+    }
+
+    /// The part of the other region's violations that the map stores.
+    fn reported_in(&self, theirs: &ServerNews) -> Vec<String> {
+        if theirs.violations.is_empty() || !self.supports_replayed(ReplayedFeature::Invariants) {
+            return Vec::new();
+        }
+        let printable =
+            |text: &String| text.chars().filter(|c| !c.is_control()).take(MAX_REPORT_CHARS).collect();
+        theirs.violations.iter().take(MAX_REPORTED).map(printable).collect()
     }
 
     /// Whether the news change who owns the server, or answer a question about that.
@@ -266,6 +297,7 @@ impl PartitionMap {
         };
         self.is_ownership_news(region, theirs)
             || geo.elsewhere != theirs.uncopied
+            || geo.reported_violations != self.reported_in(theirs)
             || geo.follows() && (theirs.is_ending || theirs.manifest.is_some() && theirs.digest != geo.digest)
     }
 
@@ -301,6 +333,7 @@ impl PartitionMap {
             (None, None) => return Ok(()),
         };
         self.geo_mut(server)?.elsewhere.clone_from(&theirs.uncopied);
+        self.geo_mut(server)?.reported_violations = self.reported_in(theirs);
         let geo = self.geo_record(server)?.clone();
         if geo.follows()
             && !theirs.ownership.follows()
@@ -332,6 +365,7 @@ impl PartitionMap {
             self.geo(server).is_some_and(|geo| geo.digest == theirs.digest)
                 && here.len() == ends.len()
                 && here.iter().all(has_holders)
+                && self.obstacle_to_switch(server).is_none()
         };
         let (next, region, now_ms) =
             (geo.ownership.hear(&theirs.ownership, holds), &geo.region, heard.now_ms);
@@ -354,7 +388,8 @@ impl PartitionMap {
                 (geo.was_planned, geo.trouble) = (true, None);
             }
             (RegionRole::Closed(offer), RegionRole::Owner, _) => {
-                let why = offer.as_ref().map(|_| format!("{region} lacked the end of its WAL"));
+                let lacked_wal = || format!("{region} lacked the end of its WAL");
+                let why = offer.as_ref().map(|_| self.obstacle_to_switch(server).unwrap_or_else(lacked_wal));
                 self.set_role(
                     server,
                     next,

@@ -11,6 +11,7 @@ pub use term::Term;
 pub use tiers::BUILT_IN_TIERS;
 pub(crate) use tiers::built_in;
 
+use crate::facts::travel::with_rule;
 use crate::shared::CopyOnWrite;
 use crate::{Facts, ServerId};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ pub const TIER: &str = "tier";
 /// The stored value that lifts an inherited limit.
 pub const UNLIMITED: &str = "unlimited";
 /// Begins the names of a database's facts that are its objective.
-pub const FACT_PREFIX: &str = "objective.";
+pub const FACT_PREFIX: &str = with_rule("objective.");
 /// Tiers of the operator's own.
 pub const MAX_TIERS: usize = 256;
 

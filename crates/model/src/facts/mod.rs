@@ -2,6 +2,8 @@
 //!
 //! They are text, so a later release adds a name without a new storage format. Readers ignore unknown names.
 
+pub mod travel;
+
 use crate::DatabaseId;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -12,7 +14,7 @@ pub type Facts = BTreeMap<String, String>;
 pub const MAX_FACTS_BYTES: usize = 16 * 1024;
 
 /// Of a database that is created with fewer replicas than it should have.
-pub const WANTED_COPIES: FactKey<u64> = FactKey::new("wanted_copies");
+pub const WANTED_COPIES: FactKey<u64> = FactKey::for_database("wanted_copies");
 
 /// The name of a fact, with the type of its value.
 pub struct FactKey<T>(pub &'static str, PhantomData<T>);
@@ -24,7 +26,17 @@ pub trait FactValue: Sized {
 }
 
 impl<T: FactValue> FactKey<T> {
+    #[deprecated(note = "use `for_database` or `for_node`")]
     pub const fn new(name: &'static str) -> FactKey<T> {
+        FactKey(name, PhantomData)
+    }
+
+    /// The name needs a rule in [`travel`].
+    pub const fn for_database(name: &'static str) -> FactKey<T> {
+        FactKey(travel::with_rule(name), PhantomData)
+    }
+
+    pub const fn for_node(name: &'static str) -> FactKey<T> {
         FactKey(name, PhantomData)
     }
 
