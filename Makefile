@@ -111,6 +111,11 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(OPTIMISED) $(CARGO) build --workspace --bin sim
 	$(CARGO_TARGET_DIR)/optimised/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
+.PHONY: operator
+operator: ## random statements and faults on the maps of two regions (ARGS='--seeds 100000 --from 0')
+	$(CACHED) debug $(CARGO) build --workspace --bin operator
+	$(CARGO_TARGET_DIR)/debug/operator $(ARGS)
+
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)
 	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test-all 'cluster fleet'

@@ -39,7 +39,8 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "admin",
-        "tasks model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo audit sql",
+        "tasks model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor geo audit sql \
+        operator",
     ),
     ("console", "model transport admin"),
     (
@@ -60,6 +61,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("programs", "integration"),
     // Runs the daemon's decisions inside models.
     ("checker", "clock model ring reconfig-agent"),
+    // Draws random statements, and runs them on two maps. A test of the admin port checks that it forgets none.
+    ("operator", "model"),
     ("xtask", ""),
     (FEATURES, ""),
 ];
@@ -77,7 +80,7 @@ const CONFINED: &[(&str, &str)] = &[
     ("pgwire", "admin quorate"),
     ("axum", "console node"),
     ("maud", "console integration programs"),
-    ("clap", "quorate integration programs checker sim fleet-sim"),
+    ("clap", "quorate integration programs checker operator sim fleet-sim"),
     ("stateright", "checker"),
     ("anyhow", "config control admin node quorate integration programs sim fleet-sim xtask"),
 ];

@@ -12,6 +12,7 @@ mod membership;
 mod objectives;
 mod parameters;
 mod protocol;
+mod random_operator;
 mod statements;
 mod upgrade;
 mod verdicts;
