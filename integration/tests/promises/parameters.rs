@@ -5,20 +5,33 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Ledger, copies, driver, logs, nemesis, wait,
-    with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Ledger, backups, copies, driver, logs, nemesis,
+    wait, with_cluster,
 };
 
 #[test]
 #[ignore = "make test-all"]
-fn a_value_that_was_rolled_back_does_not_break_a_restore() {
+fn neither_a_rolled_back_value_nor_outdated_limits_break_a_restore() {
     with_cluster(ClusterOptions { nodes: 3, archive: true, ..ClusterOptions::default() }, async |cluster| {
         let admin = cluster.admin().await?;
         admin.rows("ALTER DATABASE demo.app SET shared_preload_libraries = 'absent'").await?;
         admin.until_row("SHOW STATUS", &[("code", "parameter_rolled_back")], HEAL_LIMIT).await?;
-        quorate_integration::backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
+        backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
         admin.run_operation("RESTORE DATABASE demo.app TO demo.copy", HEAL_LIMIT).await?;
-        cluster.wait_healthy("demo.copy", 3, HEAL_LIMIT).await.map(drop)
+        cluster.wait_healthy("demo.copy", 3, HEAL_LIMIT).await?;
+
+        admin.run_operation("CREATE DATABASE demo.old SET (cpu = 0.2)", HEAL_LIMIT).await?;
+        backups::wait_state(&admin, "demo.old", "ok").await?;
+        admin.run_operation("DROP DATABASE demo.old", HEAL_LIMIT).await?;
+        admin.rows("ALTER SERVER demo SET cpu_max = 0.1").await?;
+        admin.rows_within("RESTORE DROPPED DATABASE demo.old", HEAL_LIMIT).await?;
+        let notices = admin.session.take_notices();
+        ensure!(
+            notices.iter().any(|notice| notice.message().contains("not have its own limits")),
+            "{notices:?}"
+        );
+        admin.rows("ALTER SERVER demo RESET cpu_max").await?;
+        cluster.wait_healthy("demo.old", 3, HEAL_LIMIT).await.map(drop)
     });
 }
 
