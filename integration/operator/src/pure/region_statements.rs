@@ -49,6 +49,8 @@ impl PurePair {
         };
         refuse_unless(here.map.geo_databases(server).all(has_copy), "a copy is missing or behind")?;
         refuse_unless(there.has_tiers_of(here, server), "the other region lacks a tier")?;
+        let obstacle = there.map.obstacle_to_switch(there.server(step)?.id);
+        obstacle.map_or(Ok(()), |why| Err(refusal(&format!("in the other region, {why}"))))?;
         let names = Vec::from_iter(here.map.geo_databases(server).map(|database| database.name.clone()));
         let is_upgrade = |region: &PureRegion, name: &String| {
             let database = region.map.database_named(&step.server, name);
