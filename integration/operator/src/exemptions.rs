@@ -1,4 +1,4 @@
-//! The admin statements that the operator does not draw. A test of the admin port fails for one that is in neither list.
+//! The statements that the operator does not draw. A test of the admin port fails for one that is neither drawn nor exempt.
 
 /// Each reason, with the first keywords of the statements that it covers.
 pub const EXEMPTIONS: &[(&str, &[&str])] = &[
@@ -11,7 +11,6 @@ pub const EXEMPTIONS: &[(&str, &[&str])] = &[
     (
         "changes replicas or nodes, which the model checker and the simulator cover",
         &[
-            "SWITCHOVER DATABASE",
             "MOVE REPLICA",
             "REBUILD REPLICA",
             "DROP REPLICA",
@@ -44,23 +43,26 @@ pub const EXEMPTIONS: &[(&str, &[&str])] = &[
             "ROTATE",
         ],
     ),
+    ("concerns change streams, which no step begins", &["DROP SLOT"]),
     (
-        "needs PostgreSQL or a store",
-        &[
-            "BACKUP DATABASE",
-            "VERIFY BACKUP",
-            "CREATE RESTORE POINT",
-            "CHECK DATABASE",
-            "DROP SLOT",
-            "RESTORE SERVER",
-            "RESTORE CLUSTER",
-            "ADOPT",
-        ],
+        "is for a cluster that has lost its map, which the tests of backups cover",
+        &["RESTORE SERVER", "RESTORE CLUSTER", "ADOPT"],
     ),
     ("is part of the fixed setup", &["ALTER CLUSTER", "CREATE REGION", "DROP REGION"]),
     ("is SWITCHOVER SERVER for each server", &["SWITCHOVER REGION"]),
     (
-        "finds nothing to cancel, because each operation ends before the next step",
+        "has an outcome that depends on timing, and the tests of operations cover each of their steps",
         &["CANCEL OPERATION", "CANCEL CUTOVER"],
+    ),
+];
+
+/// The same for the tenants' statements that reach beyond one database, by the kinds that the proxy tells apart.
+pub const TENANT_EXEMPTIONS: &[(&str, &[&str])] = &[
+    ("concerns only open sessions", &["signal"]),
+    ("is stored in its database alone, and travels with the data", &["within", "owner"]),
+    ("is one fact, for which the table of what travels has a rule", &["allow connections"]),
+    (
+        "reaches the other databases in the same record as ALTER ROLE",
+        &["GRANT ROLE", "REVOKE ROLE", "COMMENT"],
     ),
 ];

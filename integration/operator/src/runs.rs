@@ -1,7 +1,9 @@
 //! Runs the sequence of a seed, and shrinks it if it fails.
 
-use crate::pure::{Behaviour, OperatorFailure, PurePair, StatementCounts};
-use crate::steps::{OperatorStep, draw};
+use crate::counts::StatementCounts;
+use crate::failure::OperatorFailure;
+use crate::pure::{Behaviour, PurePair};
+use crate::steps::{OperatorStep, OperatorTarget, draw};
 use std::fmt;
 
 const STEPS: u32 = 40;
@@ -16,17 +18,14 @@ pub struct FailedSequence {
 
 impl fmt::Display for FailedSequence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Seed {} fails the check {:?}: {}", self.seed, self.failure.check, self.failure.detail)?;
+        writeln!(f, "With seed {}, {}", self.seed, self.failure)?;
         self.transcript.iter().try_for_each(|line| writeln!(f, "  {line}"))
     }
 }
 
 pub fn run_seed(seed: u64, behaviour: Behaviour, counts: &mut StatementCounts) -> Result<(), FailedSequence> {
-    run(&draw(seed, STEPS), behaviour, counts).map_err(|(failure, transcript)| FailedSequence {
-        seed,
-        failure,
-        transcript,
-    })
+    run(&draw(seed, STEPS, OperatorTarget::Maps), behaviour, counts)
+        .map_err(|(failure, transcript)| FailedSequence { seed, failure, transcript })
 }
 
 /// Leaves out every step without which the sequence still fails the same check.
@@ -34,7 +33,7 @@ pub fn shrink(
     FailedSequence { seed, mut failure, mut transcript }: FailedSequence,
     behaviour: Behaviour,
 ) -> FailedSequence {
-    let mut steps = draw(seed, STEPS);
+    let mut steps = draw(seed, STEPS, OperatorTarget::Maps);
     let mut has_shrunk = true;
     while std::mem::take(&mut has_shrunk) {
         for position in (0..steps.len()).rev() {
@@ -66,7 +65,6 @@ fn run(
 mod tests {
     use super::*;
     use crate::OperatorCheck::*;
-    use crate::steps::all_actions;
     use std::collections::BTreeSet;
 
     #[test]
@@ -77,7 +75,8 @@ mod tests {
                 panic!("{}", shrink(failed, Behaviour::Current));
             }
         }
-        let never = Vec::from_iter(all_actions().filter(|action| counts.successes(*action) == 0));
+        let never =
+            Vec::from_iter(OperatorTarget::Maps.actions().filter(|action| counts.successes(*action) == 0));
         assert!(never.is_empty(), "{never:?} never succeeded");
     }
 
@@ -134,7 +133,7 @@ mod tests {
         let mut repaired = 0;
         for seed in 0..600 {
             let mut pair = PurePair::new(Behaviour::Release09).unwrap();
-            for step in draw(seed, STEPS) {
+            for step in draw(seed, STEPS, OperatorTarget::Maps) {
                 let _ = pair.run(&step, &mut StatementCounts::default());
             }
             let outcome = pair.upgrade().and_then(|()| pair.follow_advice());

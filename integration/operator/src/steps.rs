@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-pub const SERVERS: [&str; 2] = ["shop", "blog"];
+const SERVERS: [&str; 2] = ["shop", "blog"];
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const TIERS: [&str; 2] = ["gold", "silver"];
 
@@ -68,6 +68,36 @@ actions! {
     Reconnect: 3, "the link and both regions are back";
     FailStore: 2, "the store fails";
     RepairStore: 3, "the store works again";
+    // Only on clusters, from here on.
+    BackUp: 1, "BACKUP DATABASE {server}.{name}";
+    VerifyBackup: 1, "VERIFY BACKUP {server}.{name}";
+    CreateRestorePoint: 1, "CREATE RESTORE POINT 'p{serial}' FOR {server}.{name}";
+    CheckDatabase: 1, "CHECK DATABASE {server}.{name}";
+    MovePrimary: 1, "SWITCHOVER DATABASE {server}.{name}";
+    CreateAsTenant: 2, "as the tenant of {server}: CREATE DATABASE {name}";
+    CopyAsTenant: 2, "as the tenant of {server}: CREATE DATABASE {other} TEMPLATE {name}";
+    DropAsTenant: 2, "as the tenant of {server}: DROP DATABASE {name} WITH (FORCE)";
+    CreateRole: 2, "in {server}.{name}: CREATE ROLE web LOGIN PASSWORD 'w{serial}'";
+    SetRolePassword: 3, "in {server}.{name}: ALTER ROLE web LOGIN PASSWORD 'w{serial}'";
+    GrantToRole: 2, "in {server}.{name}: GRANT SELECT ON t TO web";
+    DropRole: 2, "in {server}.{name}: DROP ROLE web";
+}
+
+/// What the steps run on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OperatorTarget {
+    Maps,
+    Clusters,
+}
+
+impl OperatorTarget {
+    pub fn actions(self) -> impl Iterator<Item = OperatorAction> {
+        ACTIONS.iter().map(|(action, ..)| *action).filter(move |action| match self {
+            OperatorTarget::Maps => *action < OperatorAction::BackUp,
+            // News and WAL share one link there.
+            OperatorTarget::Clusters => *action != OperatorAction::DelayWal,
+        })
+    }
 }
 
 /// Where a step runs, relative to its server.
@@ -109,6 +139,11 @@ impl OperatorStep {
         ACTIONS[self.action as usize].2.contains("{name}")
     }
 
+    /// `None` for an admin statement or a fault.
+    pub fn tenant_statement(&self) -> Option<String> {
+        Some(self.text("").split_once(": ")?.1.to_owned())
+    }
+
     pub fn text(&self, other_region: &str) -> String {
         let values = [
             ("{server}", self.server.clone()),
@@ -124,9 +159,27 @@ impl OperatorStep {
     }
 }
 
-#[cfg(test)]
-pub fn all_actions() -> impl Iterator<Item = OperatorAction> {
-    ACTIONS.iter().map(|(action, ..)| *action)
+/// The steps before each sequence. East then owns `shop.a`, `shop.b` and `blog.a`, and west follows.
+pub fn setup() -> Vec<OperatorStep> {
+    use OperatorAction::{Create, CreateServer, StartCopies};
+    let [shop, blog] = SERVERS;
+    let steps = [
+        (CreateServer, shop, ""),
+        (Create, shop, "a"),
+        (Create, shop, "b"),
+        (StartCopies, shop, ""),
+        (CreateServer, blog, ""),
+        (Create, blog, "a"),
+        (StartCopies, blog, ""),
+    ];
+    let step = |(action, server, name)| OperatorStep { serial: 0, ..OperatorStep::new(action, server, name) };
+    steps.map(step).into()
+}
+
+/// An example of each statement that is drawn for a tenant.
+pub fn tenant_statements() -> Vec<String> {
+    let steps = ACTIONS.iter().map(|(action, ..)| OperatorStep::new(*action, SERVERS[0], NAMES[0]));
+    steps.filter_map(|step| step.tenant_statement()).collect()
 }
 
 /// An example of each admin statement that is drawn.
@@ -136,17 +189,18 @@ pub fn admin_statements() -> Vec<String> {
     texts.flat_map(|text| Vec::from_iter(text.split("; ").map(str::to_owned))).collect()
 }
 
-pub fn draw(seed: u64, count: u32) -> Vec<OperatorStep> {
+pub fn draw(seed: u64, count: u32, target: OperatorTarget) -> Vec<OperatorStep> {
     let mut random = StdRng::seed_from_u64(seed);
     // Each sequence leaves some actions out, so that it combines the others more often.
     let kept_share = random.random_range(0.15..0.7);
     let follower_share = random.random_range(0.1..0.5);
     let mut pool = Vec::new();
-    for (action, weight, _) in ACTIONS {
+    for action in target.actions() {
+        let (_, weight, _) = ACTIONS[action as usize];
         let is_basic =
             matches!(action, OperatorAction::Insert | OperatorAction::Switch | OperatorAction::Reconnect);
         if is_basic || random.random_bool(kept_share) {
-            pool.extend(std::iter::repeat_n(*action, *weight as usize));
+            pool.extend(std::iter::repeat_n(action, weight as usize));
         }
     }
     let mut name = NAMES[0];

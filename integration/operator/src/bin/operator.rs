@@ -1,7 +1,6 @@
 //! Runs many sequences of the random operator, and prints how often each statement succeeded in each state.
 
 use clap::Parser;
-use comfy_table::{Table, presets};
 use quorate_operator::{Behaviour, FailedSequence, OperatorCheck, StatementCounts, run_seed, shrink};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -37,9 +36,7 @@ fn main() -> ExitCode {
             eprintln!("{done} of {seeds} sequences, {failures} failed");
         }
     }
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(["step", "state of its database", "done", "refused"]);
-    println!("{}\n", table.add_rows(counts.rows()));
+    println!("{counts}\n");
     first_failures.into_values().for_each(|failed| println!("{}", shrink(failed, behaviour)));
     println!("{failures} of {seeds} sequences failed.");
     if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -83,6 +83,9 @@ impl PureRegion {
             holders: whole
                 .filter_map(|copy| Some((self.map.geo_id(copy), Configuration::of(copy.copies())?)))
                 .collect(),
+            copy_ends: (self.map.databases.values().filter(|copy| copy.is_following()))
+                .filter_map(|copy| Some((self.map.geo_id(copy), self.wal_end(copy.id)?)))
+                .collect(),
             news,
             coordinator: LEADER,
             now_ms: self.now_ms,

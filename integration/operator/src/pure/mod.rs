@@ -1,7 +1,6 @@
 //! Two regions as real partition maps. Nodes, stores and the link are modelled, and a database is a set of numbers.
 
 mod checks;
-mod counts;
 mod link;
 mod recovery;
 mod region;
@@ -9,9 +8,9 @@ mod region_statements;
 mod restores;
 mod statements;
 
-pub use counts::StatementCounts;
-
-use crate::steps::{OperatorAction, OperatorStep, SERVERS, StepSite};
+use crate::counts::StatementCounts;
+use crate::failure::{OperatorCheck, OperatorFailure};
+use crate::steps::{OperatorStep, StepSite, setup};
 use link::PureLink;
 use region::PureRegion;
 use std::collections::BTreeSet;
@@ -23,51 +22,6 @@ pub enum Behaviour {
     Current,
     /// The nodes have that version, so the map applies its rules. The statements lack the later warnings.
     Release09,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OperatorCheck {
-    /// A name has one writer. Only if it was given while the regions were apart, both may report a violation instead.
-    OneWriter,
-    /// A database has the name that it was last given.
-    Name,
-    /// A database has every acknowledged row, unless a statement has warned of the loss.
-    Rows,
-    Password,
-    /// Limits and retention are those last set.
-    Settings,
-    RefusalChangesNothing,
-    NoNewViolation,
-    /// No statement is refused for a violation that was there before.
-    OldViolation,
-    ViolationShowsInBoth,
-    SwitchWorks,
-    RestoreWorks,
-    /// Backups have every row, unless the restore or the purge warns.
-    BackupsAreComplete,
-    UpgradeGoesOn,
-    /// A forced failover names each database that it does not open.
-    LossIsAnnounced,
-    /// The work that a statement begins comes to an end.
-    Progress,
-    /// The advice of the status removes all violations, and every database then commits.
-    Recovery,
-}
-
-#[derive(Debug)]
-pub struct OperatorFailure {
-    pub check: OperatorCheck,
-    pub detail: String,
-}
-
-impl OperatorCheck {
-    fn fail<T>(self, detail: impl ToString) -> Result<T, OperatorFailure> {
-        Err(OperatorFailure { check: self, detail: detail.to_string() })
-    }
-
-    fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Result<(), OperatorFailure> {
-        if holds { Ok(()) } else { self.fail(detail()) }
-    }
 }
 
 /// Why a step has not succeeded.
@@ -101,22 +55,14 @@ pub struct PurePair {
 }
 
 impl PurePair {
-    /// East owns `shop.a`, `shop.b` and `blog.a`, and west follows.
     pub fn new(behaviour: Behaviour) -> Result<PurePair, OperatorFailure> {
-        use OperatorAction::{Create, CreateServer, StartCopies};
         let mut pair = PurePair {
             regions: [PureRegion::new(0, behaviour)?, PureRegion::new(1, behaviour)?],
             link: PureLink::default(),
             raced_names: BTreeSet::new(),
             transcript: Vec::new(),
         };
-        for (server, names) in SERVERS.into_iter().zip([&["a", "b"][..], &["a"]]) {
-            let creations = names.iter().map(|name| (Create, *name));
-            for (action, name) in [(CreateServer, "")].into_iter().chain(creations).chain([(StartCopies, "")])
-            {
-                pair.insist(0, &OperatorStep { serial: 0, ..OperatorStep::new(action, server, name) })?;
-            }
-        }
+        setup().iter().try_for_each(|step| pair.insist(0, step))?;
         pair.transcript.clear();
         Ok(pair)
     }

@@ -162,6 +162,11 @@ impl PureRegion {
         self.expected.insert(id, found);
     }
 
+    /// Each row is a commit, and later rows have higher numbers.
+    pub fn wal_end(&self, id: DatabaseId) -> Option<Lsn> {
+        Some(Lsn(self.disks.get(&id)?.rows.last().map_or(0, |row| u64::from(*row) + 1)))
+    }
+
     pub fn settle(&mut self) -> Result<(), OperatorFailure> {
         for _ in 0..MAX_ROUNDS {
             let mut has_changed = false;
@@ -182,7 +187,12 @@ impl PureRegion {
         let current = database.current.clone();
         match database.phase {
             Phase::Creating => self.open(&database)?,
-            Phase::Dropping => self.end_operation(id)?,
+            Phase::Dropping => {
+                if let Some(command) = self.wal_end(id).and_then(|end| self.map.record_commits_end(id, end)) {
+                    self.apply(command)?;
+                }
+                self.end_operation(id)?;
+            }
             Phase::Electing { coordinator } if is_draining => {
                 let end = Position { epoch: database.epoch, lsn: Lsn(self.now_ms), timeline: Timeline(1) };
                 self.change(id, DatabaseChange::HandOver { coordinator, current, end })?;
@@ -343,7 +353,7 @@ impl PureRegion {
         let database = &self.map.databases[&id];
         let offer = SleepOffer {
             signature: self.map.server_signature(database),
-            end: Lsn(self.now_ms),
+            end: self.wal_end(id).unwrap_or_default(),
             size_bytes: 0,
         };
         let to = Some(database.current.primary);

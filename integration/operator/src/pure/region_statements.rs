@@ -126,8 +126,8 @@ impl PureRegion {
         let source = self.database(step)?;
         let disk = self.disks.get(&source.id).filter(|_| source.is_following());
         let rows = disk.ok_or_else(|| refusal("it is no seeded copy"))?.rows.clone();
-        let mut facts = TravelPath::Drill.carried(self.map.database_facts.get(&source.id));
-        facts.extend(copies_off());
+        let mut facts =
+            self.map.opening_facts(TravelPath::Drill, self.map.database_facts.get(&source.id), copies_off());
         facts.extend([IS_DRILL.entry(true), (ARCHIVE.name.to_owned(), NONE.to_owned())]);
         self.create(step, &step.other, facts, Expectation { rows, is_drill: true, ..Expectation::default() })
     }

@@ -5,7 +5,6 @@ use super::{OperatorCheck, StepResult, refusal, refuse_unless};
 use crate::steps::{OperatorAction, OperatorStep};
 use quorate_model::backups::{ArchiveLife, ArchiveRecord, NewRestore, Replacement, RestoreSpec};
 use quorate_model::imports::{CutoverStep, IMPORT_LIKE, IMPORT_SOURCE};
-use quorate_model::tenants::IS_NEW;
 use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{BackupCommand, Command, DatabaseId, Facts, Lsn, TenantCommand, TravelPath};
 
@@ -68,7 +67,7 @@ impl PureRegion {
             expected.tier = None;
         }
         self.keep_facts_of_release(&mut facts);
-        facts.extend([IS_NEW.entry(true)]);
+        let facts = self.map.opening_facts(TravelPath::Restore, Some(&facts), Facts::new());
         let name = if replaces.is_some() { &step.name } else { &step.other };
         let order = RestoreSpec {
             source: record.place.clone(),

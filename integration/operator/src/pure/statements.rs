@@ -5,6 +5,7 @@ use super::{OperatorCheck, PurePair, StepError, StepResult, refusal, refuse_unle
 use crate::steps::OperatorAction::*;
 use crate::steps::OperatorStep;
 use quorate_model::access::Verifier;
+use quorate_model::copy_ends::CopyEnd;
 use quorate_model::regions::news::GeoCommand;
 use quorate_model::settings::{ARCHIVE_KEEP, CPU, CPU_MAX, GEO, SESSIONS, Setting, TIER};
 use quorate_model::sleep::WakeCause;
@@ -133,6 +134,10 @@ impl PurePair {
             }
             FailStore | RepairStore => here.store_fails = step.action == FailStore,
             Reconnect => {}
+            BackUp | VerifyBackup | CreateRestorePoint | CheckDatabase | MovePrimary | CreateAsTenant
+            | CopyAsTenant | DropAsTenant | CreateRole | SetRolePassword | GrantToRole | DropRole => {
+                return Err(refusal("it needs PostgreSQL"));
+            }
         }
         Ok(())
     }
@@ -283,7 +288,8 @@ impl PureRegion {
     fn undrop(&mut self, step: &OperatorStep) -> StepResult {
         let database = *self.dropped_named(step).first().ok_or_else(|| refusal("none is kept"))?;
         refuse_unless(self.disks.contains_key(&database), "it was never seeded")?;
-        let warns = self.is_current() && self.map.is_dropped_copy(database);
+        let copy_end =
+            self.map.copy_end(database).filter(|_| self.is_current() && self.map.is_dropped_copy(database));
         let undrop = TenantCommand::Undrop {
             database,
             name: step.other.clone(),
@@ -291,8 +297,13 @@ impl PureRegion {
             now_ms: self.now_ms,
         };
         self.run(step, Command::Tenant(undrop))?;
-        if warns {
+        if let Some(end) = copy_end {
+            let rows = self.expected[&database].rows.clone();
             self.expect_as_found(database);
+            // Only otherwise does the statement warn of missing commits.
+            if end == CopyEnd::Complete {
+                self.expected.entry(database).or_default().rows = rows;
+            }
         }
         self.expected.entry(database).or_default().name.clone_from(&step.other);
         Ok(())
