@@ -45,7 +45,9 @@ impl WalSink {
     /// Waits while the standby is slow.
     pub async fn send(&self, mut at: Lsn, mut bytes: Bytes) {
         while !bytes.is_empty() {
-            let chunk = bytes.split_to(bytes.len().min(CHUNK_BYTES));
+            // A standby takes a record that is cut within a page for corrupt, and connects anew.
+            let room = CHUNK_BYTES - (at.0 % wal::PAGE_BYTES) as usize;
+            let chunk = bytes.split_to(bytes.len().min(room));
             let next = Lsn(at.0 + chunk.len() as u64);
             // The receiver outlives the feed's future.
             let _ = self.0.send((std::mem::replace(&mut at, next), chunk)).await;
@@ -173,5 +175,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Standby<S> {
             None => wire::complete("START_STREAMING"),
         };
         Ok([result, wire::complete("START_REPLICATION"), wire::ready()].concat())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn wal_is_cut_only_between_pages() {
+        let (sender, mut chunks) = mpsc::channel(4);
+        WalSink(sender).send(Lsn(40), vec![0; 2 * CHUNK_BYTES].into()).await;
+        let starts =
+            Vec::from_iter(std::iter::from_fn(|| chunks.try_recv().ok()).map(|(at, _)| at.0 as usize));
+        assert_eq!(starts, [40, CHUNK_BYTES, 2 * CHUNK_BYTES]);
     }
 }
