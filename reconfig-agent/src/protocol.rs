@@ -106,6 +106,8 @@ quorate_transport::requests! {
             (redo, pieces) = Pages { redo, pieces },
         },
         Checkpoint as CheckpointReplica -> () => { () = Done },
+        /// To a copy in a following region: the end of the WAL that it has received. Since 0.10.
+        Received as GetReceivedEnd -> Lsn => Received,
     }
 }
 
@@ -119,6 +121,7 @@ pub enum ScrubReply {
         pieces: Vec<PagesRead>,
     },
     Done,
+    Received(Lsn),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

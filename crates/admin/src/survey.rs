@@ -276,7 +276,8 @@ impl ClusterSurvey<'_> {
             if lacks_copies {
                 return Some(problem(ProblemKind::FollowerCopiesMissing { missing: missing() }));
             }
-            return Some(Problem { state: "following", ..problem(self.operation(database)?) });
+            let kind = || self.archive(database).or_else(|| self.operation(database));
+            return damage.or_else(|| Some(Problem { state: "following", ..problem(kind()?) }));
         }
         if let Some(geo) = self.map.geo_of(database).filter(|geo| geo.is_closed()) {
             return Some(problem(ProblemKind::AwaitsRegion { region: geo.region.clone() }));
@@ -490,7 +491,9 @@ impl ClusterSurvey<'_> {
                 let progress = progress.unwrap_or("a scrub begins".to_owned());
                 ProblemKind::RebuildAwaitsScrub { node, reason, progress }
             }
-            None if sound.count() < 2 => ProblemKind::RebuildNeedsReplicas { node, reason },
+            None if sound.count() < 2 && !database.is_following() => {
+                ProblemKind::RebuildNeedsReplicas { node, reason }
+            }
             None => ProblemKind::ReplicaRebuilding { node, reason, progress: "it has begun".to_owned() },
         };
         let state = if damage.is_requested { "rebuilding" } else { "damaged" };

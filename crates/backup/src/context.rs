@@ -10,7 +10,10 @@ use quorate_archive::prune::PackCache;
 use quorate_archive::store::ArchiveStore;
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveId, ArchiveNote, ArchivePlace};
-use quorate_model::{BackupCommand, Command, DatabaseId, Epoch, Event, EventKind, PartitionMap, ReplicaId};
+use quorate_model::{
+    BackupCommand, Command, Database, DatabaseId, Epoch, Event, EventKind, Lsn, PartitionMap, ReplicaId,
+    Timeline,
+};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::{Agent, DiskMonitor};
 use quorate_reconfig_agent::instance::Instance;
@@ -19,7 +22,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -63,6 +66,17 @@ impl KeptReplica {
     }
 }
 
+/// How much of the owner's WAL a copy has flushed.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyPosition {
+    pub timeline: Timeline,
+    pub flushed: Lsn,
+    /// The copy has every commit that was acknowledged by then, on the owner's clock. 0 if that is unknown.
+    pub whole_until_ms: u64,
+}
+
+pub type CopyPositions = Box<dyn Fn(&Database, ReplicaId) -> Option<CopyPosition> + Send + Sync>;
+
 /// Which runtime's threads a store's connections run on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreLane {
@@ -73,6 +87,7 @@ pub enum StoreLane {
 pub struct BackupNode {
     pub parts: BackupParts,
     pub replicas: Mutex<BTreeMap<ReplicaId, Arc<KeptReplica>>>,
+    pub copy_positions: OnceLock<CopyPositions>,
     stores: Mutex<BTreeMap<(String, StoreLane), Weak<ArchiveStore>>>,
     /// For the log and for restores. Neither may delay the control plane.
     pub urgent: Handle,
@@ -99,6 +114,7 @@ impl BackupNode {
         Ok(BackupNode {
             parts,
             replicas: Mutex::default(),
+            copy_positions: OnceLock::new(),
             stores: Mutex::default(),
             urgent: runtime("archive", None)?,
             patient: runtime("backup", Some(PATIENT_NICENESS))?,
@@ -139,9 +155,9 @@ impl BackupNode {
         Ok(Archive::new(self.store(&place.address, lane)?, place.folder.clone()))
     }
 
-    /// The local replica that the map names as the database's primary.
+    /// The local replica that the map names as the database's primary, or as its lead copy.
     pub fn kept_primary(&self, database: DatabaseId) -> Option<Arc<KeptReplica>> {
-        self.replicas.lock().get(&self.map().databases.get(&database)?.primary()?).cloned()
+        self.replicas.lock().get(&self.map().databases.get(&database)?.lead_replica()?).cloned()
     }
 
     /// Records a note, with an event if there is one to tell. This node's map then shows it.

@@ -7,12 +7,14 @@
 //!
 //! Each replica of an archived database has a [`reconciler`]. The standbys ask the primary's node how far a quorum has the
 //! log and whose turn it is. That only saves work: two that do the same harm nothing, so it is kept in memory.
+//! In a following region, the lead copy's node has the primary's part: see [`following`].
 
 mod adoption;
 mod assignment;
 mod cleanup;
 mod context;
 mod description;
+mod following;
 mod jobs;
 mod metrics;
 mod opening;
@@ -30,7 +32,7 @@ mod sources;
 mod summary;
 
 pub use assignment::ArchiveStatus;
-pub use context::BackupParts;
+pub use context::{BackupParts, CopyPosition, CopyPositions};
 pub use description::{DatabaseDescription, InheritedSettings, OwnSettings};
 pub use requests::Backups;
 pub use schedule::{USUAL_COPY_RATE, USUAL_REPLAY_RATE};

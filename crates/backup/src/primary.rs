@@ -1,12 +1,13 @@
-//! The part of a primary's node. It stores nothing itself, and no commit waits for it.
+//! The part of a primary's node, or in a following region that of the lead copy's node. No commit waits for it.
 
 use crate::assignment::{ArchiveMark, ArchiveStatus, BranchKey};
-use crate::context::{BackupNode, KeptReplica};
+use crate::context::{BackupNode, KeptReplica, shortened};
+use crate::following::check_fork;
 use crate::requests::{AssignmentAnswer, AssignmentQuestion, FLUSH_LIMIT, QUICK, WakeShipper};
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveNote;
-use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap};
-use quorate_tasks::{NextRun, Task, TaskFuture, spawn_once};
+use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap, ReplicaState};
+use quorate_tasks::{NextRun, Task, TaskFuture, spawn_once, waiting};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,13 +27,33 @@ fn quorum_end(node: &BackupNode, database: &Database) -> Option<Lsn> {
     end.filter(|_| database.is_settled() && !database.is_read_only())
 }
 
+/// How far the archive should be now.
+fn due_end(node: &BackupNode, kept: &KeptReplica, database: &Database) -> Option<Lsn> {
+    node.copy_position(kept, database).map(|copy| copy.flushed).or_else(|| quorum_end(node, database))
+}
+
 pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<AssignmentAnswer, String> {
-    let (map, id, agent) = (node.map(), question.branch.0.database, &node.parts.agent);
+    let id = question.branch.0.database;
+    let agent = &node.parts.agent;
+    if node.map().databases.get(&id).is_some_and(Database::is_following) {
+        // A node that has missed a forced failover would go on archiving the former owner's WAL.
+        node.parts.map.read_barrier().await.map_err(|error| error.to_string())?;
+    }
+    let map = node.map();
     let database = map.databases.get(&id).filter(|database| database.epoch.term() == question.term);
     let database =
         database.filter(|database| branch_of(&map, database) == Some(question.branch)).ok_or(MOVED)?;
-    let (kept, quorum_end) = node.kept_primary(id).zip(quorum_end(node, database)).ok_or(MOVED)?;
-    let (now_ms, followers) = (unix_ms(), agent.followers(id));
+    map.backups.written(id).filter(|record| record.takes_wal()).ok_or(MOVED)?;
+    let kept = node.kept_primary(id).ok_or(MOVED)?;
+    let (quorum_end, followers) = if database.is_following() {
+        let up = database.replicas.iter().filter(|(_, replica)| replica.state == ReplicaState::Up);
+        // The owner's quorum has all that a copy has (safety:follower-prefix).
+        (Lsn(u64::MAX), up.map(|(replica, _)| *replica).collect())
+    } else {
+        (quorum_end(node, database).ok_or(MOVED)?, agent.followers(id))
+    };
+    let now_ms = unix_ms();
+    let due_end = due_end(node, &kept, database);
     let (mut answer, wants_sample) = {
         let (mut roster, follows) = (kept.roster.lock(), |replica| followers.contains(&replica));
         let roster = roster.follow(question.branch);
@@ -42,7 +63,7 @@ pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<A
             .into_iter()
             .for_each(|present| roster.enter(present.timeline, present.start_lsn));
         question.mark.into_iter().for_each(|mark| roster.learn(mark, now_ms));
-        roster.observe(quorum_end, now_ms);
+        due_end.into_iter().for_each(|end| roster.observe(end, now_ms));
         let has_duty = roster.assign(question.replica, follows, map.archive_policy(database).rpo_ms, now_ms);
         // A base backup would have the damage too.
         let doing = question.doing.filter(|_| !map.is_damaged(database, question.replica));
@@ -50,6 +71,16 @@ pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<A
         let answer = AssignmentAnswer { quorum_end, mark: roster.mark, has_duty, has_chore, sample: None };
         (answer, has_duty && !question.has_sample && roster.wants_proof_of_time(now_ms))
     };
+    if database.is_following() {
+        let proved_ms = kept.roster.lock().proved_ms;
+        let copy = node
+            .copy_position(&kept, database)
+            .filter(|copy| wants_sample && copy.whole_until_ms > proved_ms);
+        return Ok(AssignmentAnswer {
+            sample: copy.map(|copy| (copy.whole_until_ms, copy.flushed)),
+            ..answer
+        });
+    }
     // A primary that was deposed meanwhile would not know the commits of its successor.
     if wants_sample
         && let Ok(progress) = kept.instance.progress().await
@@ -118,12 +149,18 @@ pub fn statuses(node: &BackupNode) -> Vec<(DatabaseId, ArchiveStatus)> {
     let (map, now_ms) = (node.map(), unix_ms());
     let status = |database: &Database| {
         let kept = node.kept_primary(database.id)?;
+        let copy = node.copy_position(&kept, database);
         let mut roster = kept.roster.lock();
         let roster = match branch_of(&map, database) {
             Some(branch) => roster.follow(branch),
             None => &mut roster,
         };
-        Some((database.id, roster.status(now_ms)))
+        let mut status = roster.status(now_ms);
+        if database.is_following() {
+            // The owner may have commits that no copy has heard of.
+            status.until_ms = status.until_ms.min(copy.map(|copy| copy.whole_until_ms).filter(|ms| *ms > 0));
+        }
+        Some((database.id, status))
     };
     map.databases.on_node(node.parts.peers.me()).filter_map(status).collect()
 }
@@ -150,8 +187,8 @@ pub fn lag_task(node: &Arc<BackupNode>) -> TaskFuture {
 pub async fn look(node: &Arc<BackupNode>, kept: &KeptReplica, map: &PartitionMap, database: &Database) {
     let (policy, now_ms) = (map.archive_policy(database), unix_ms());
     let written = map.backups.written(database.id);
-    let Some(record) = written.filter(|record| record.place.suits(&policy)) else {
-        if written.is_some_and(|record| !record.is_failing) {
+    let Some(record) = written.filter(|record| record.suits(&policy)) else {
+        if written.is_some_and(|record| !record.is_failing && record.takes_wal()) {
             // The archive that ends gets the log up to now.
             let _ = flush(node, database.id).await;
         }
@@ -160,6 +197,12 @@ pub async fn look(node: &Arc<BackupNode>, kept: &KeptReplica, map: &PartitionMap
         }
         return;
     };
+    if record.awaits_fork_check() && database.is_settled() {
+        let checked = waiting("the store", check_fork(node, kept, database, record)).await;
+        kept.roster.lock().follow((record.id, database.epoch.data_loss)).trouble =
+            checked.err().map(|error| shortened(&error));
+    }
+    let due_end = due_end(node, kept, database);
     let (verdict, status) = {
         let mut roster = kept.roster.lock();
         let roster = roster.follow((record.id, database.epoch.data_loss));
@@ -168,7 +211,7 @@ pub async fn look(node: &Arc<BackupNode>, kept: &KeptReplica, map: &PartitionMap
             .last()
             .into_iter()
             .for_each(|present| roster.enter(present.timeline, present.start_lsn));
-        quorum_end(node, database).into_iter().for_each(|end| roster.observe(end, now_ms));
+        due_end.into_iter().for_each(|end| roster.observe(end, now_ms));
         (roster.is_failing(policy.rpo_ms, now_ms), roster.status(now_ms))
     };
     let event = match verdict.filter(|is_failing| *is_failing != record.is_failing) {

@@ -6,7 +6,7 @@ use crate::shipper::Shipper;
 use quorate_clock::unix_ms;
 use quorate_model::backups::ArchiveId;
 use quorate_model::disk::replica_disk;
-use quorate_model::{Database, Lsn, PartitionMap, ReplicaId};
+use quorate_model::{Database, Feature, Lsn, PartitionMap, ReplicaId};
 use quorate_reconfig_agent::instance::{Instance, PROOF_DIRECTORY, PostmasterState};
 use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, waiting};
 use std::collections::BTreeMap;
@@ -24,10 +24,11 @@ const SLOT_CHECK_EVERY: Duration = Duration::from_secs(10);
 const RESERVE_PERCENT: u64 = 20;
 const RESERVE_BYTES: u64 = 20 << 30;
 
-/// The record, while this replica is a part of a database that is in service.
+/// The record, while this replica is a part of a database that is in service or follows another region.
 fn served<'m>(map: &'m PartitionMap, instance: &Instance) -> Option<&'m Database> {
     let database = map.databases.get(&instance.database())?;
-    (database.may_archive() && database.copies().any(|replica| replica == instance.replica()))
+    let is_copy = database.is_following() && map.supports(Feature::FollowerUpkeep);
+    ((database.may_archive() || is_copy) && database.copies().any(|replica| replica == instance.replica()))
         .then_some(database)
 }
 
@@ -187,8 +188,8 @@ impl Upkeep {
         let instance = &kept.instance;
         let map = node.map();
         let Some(database) = served(&map, instance) else { return Ok(NextRun::OnTrigger) };
-        let is_primary = database.primary() == Some(instance.replica());
-        if is_primary {
+        let leads = database.lead_replica() == Some(instance.replica());
+        if leads {
             primary::look(node, kept, &map, database).await;
         } else {
             kept.roster.lock().resign();
@@ -197,7 +198,7 @@ impl Upkeep {
         let is_held = written.is_some_and(|record| record.is_failing);
         let next = match written {
             None if map.archive_policy(database).address.is_none() => NextRun::OnTrigger,
-            Some(_) if !is_primary && !is_held => NextRun::Within(SLOT_CHECK_EVERY),
+            Some(_) if !leads && !is_held => NextRun::Within(SLOT_CHECK_EVERY),
             _ => NextRun::Within(TICK),
         };
         let process = instance.process().borrow().clone();

@@ -106,7 +106,7 @@ impl BackupNode {
         request: impl Request<Protocol = BackupRequest, Reply = Result<T, String>>,
         limit: Duration,
     ) -> Result<T, String> {
-        let node = self.map().databases.get(&database).and_then(|database| database.primary_node());
+        let node = self.map().databases.get(&database).and_then(|database| database.lead_node());
         self.ask(node.ok_or("the database has no primary now")?, request, limit).await
     }
 

@@ -93,7 +93,11 @@ impl BranchState {
 
     /// Forgets the positions of a former primary that lie behind the fork.
     fn enter(&mut self, kept: &KeptReplica, database: &Database) {
-        let Some(present) = database.lineage.last() else { return };
+        let Some(present) = database.lineage.last() else {
+            // A follower has no lineage. Any promotion in this region is a fork, whichever number it chooses.
+            self.timeline = Some(Timeline::default());
+            return;
+        };
         kept.roster.lock().follow(self.key).enter(present.timeline, present.start_lsn);
         if self.timeline.replace(present.timeline).is_some_and(|former| former != present.timeline) {
             self.settled.send_modify(|settled| *settled = present.start_lsn.min(*settled));
@@ -107,7 +111,10 @@ impl BranchState {
 }
 
 /// The log that a standby has of the database's present primary, as far as it is on that one's timeline.
-fn flushed_of(kept: &KeptReplica, database: &Database) -> Option<(Timeline, Lsn)> {
+fn flushed_of(node: &BackupNode, kept: &KeptReplica, database: &Database) -> Option<(Timeline, Lsn)> {
+    if database.is_following() {
+        return node.copy_position(kept, database).map(|copy| (copy.timeline, copy.flushed));
+    }
     let ((term, end), present) = kept.instance.flushed_in_term().zip(database.lineage.last())?;
     (term == database.epoch.term() && end > present.start_lsn).then_some((present.timeline, end))
 }
@@ -149,7 +156,8 @@ impl Shipper {
         let key = (record.id, database.epoch.data_loss);
         self.state.take_if(|state| state.key != key);
         let state = self.state.get_or_insert_with(|| BranchState::new(key));
-        let Some((timeline, flushed)) = flushed_of(kept, database).filter(|_| database.is_settled()) else {
+        let is_steady = database.is_settled() || database.is_following();
+        let Some((timeline, flushed)) = flushed_of(node, kept, database).filter(|_| is_steady) else {
             state.jobs.tickets.clear();
             // A database without its quorum, or a copy that is being built, takes long.
             return again(if state.asked.is_some_and(|at| at.elapsed() < 5 * TICK) { SOON } else { TICK });
@@ -253,7 +261,7 @@ impl Shipper {
     async fn hand_over(&mut self, map: &PartitionMap) -> Option<()> {
         let (id, state) = (self.kept.instance.database(), self.state.as_mut()?);
         let (database, record) = map.databases.get(&id).zip(map.backups.written(id))?;
-        let (timeline, flushed) = flushed_of(&self.kept, database)
+        let (timeline, flushed) = flushed_of(&self.node, &self.kept, database)
             .filter(|_| (record.id, database.epoch.data_loss) == state.key)?;
         state.enter(&self.kept, database);
         let answer = state.ask(&self.node, &self.kept, database, None).await.ok()?;
@@ -271,10 +279,11 @@ impl Shipper {
         let record = map.backups.of(database.id).find(|record| record.awaits(me, drop_ms))?;
         // It acknowledges commits until it stops.
         self.kept.instance.process().wait_for(|process| !process.is_live()).await.ok()?;
-        self.store_end(database, (record, drop_ms), flushed_of(&self.kept, database)?).await
+        self.store_end(database, (record, drop_ms), flushed_of(&self.node, &self.kept, database)?).await
     }
 
-    /// The database has switched to the other region, and each voter has its WAL up to there.
+    /// The database has switched to the other region, and each voter has its WAL up to there. Only while a node runs
+    /// release 0.9 does that end the archive.
     async fn finish_handed_over(&mut self, map: &PartitionMap, database: &Database) -> Option<()> {
         let record = map.backups.of(database.id).last()?;
         let ArchiveLife::Ended { at_ms, .. } = record.life else { return None };
@@ -289,6 +298,9 @@ impl Shipper {
         (timeline, end): (Timeline, Lsn),
     ) -> Option<()> {
         let (node, kept, me) = (&self.node, &self.kept, self.kept.instance.replica());
+        if !record.takes_wal() {
+            return None;
+        }
         let is_awaited = |record: &&ArchiveRecord| record.awaits(me, drop_ms);
         let key = (record.id, database.epoch.data_loss);
         self.state.take_if(|state| state.key != key);

@@ -56,6 +56,10 @@ impl Geo {
         peers.register_stream(StreamKind::Region, self.0.clone());
         peers.register_stream(StreamKind::Follow, Arc::new(receiver::FollowHandler(node.clone())));
         agent.seed_by(Arc::new(remote_archive::ArchiveSeeder(node.clone())));
+        let copies = node.clone();
+        node.parts.backups.locate_copies_by(Box::new(move |database, replica| {
+            copies.replica_state(database, replica).wal.lock().position()
+        }));
         let forwarder = Arc::new(sessions::SessionForwarder(node.clone()));
         sessions.set_other_region(forwarder.clone());
         sessions.set_server_agent(forwarder);

@@ -2,6 +2,7 @@
 
 use crate::wire::{GeoLag, HeldWal};
 use quorate_archive::timelines::Timelines;
+use quorate_backup::CopyPosition;
 use quorate_model::{Lsn, Timeline};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -133,6 +134,13 @@ impl ReceivedWal {
             self.note_sample_reached(reached.whole_until_ms);
             self.samples.pop_front();
         }
+    }
+
+    /// `None` until the replica has connected, which tells this node its timelines.
+    pub fn position(&self) -> Option<CopyPosition> {
+        let HeldWal { flushed, whole_until_ms } = self.held;
+        let timeline = self.timelines.at(Lsn(flushed.0.checked_sub(1)?));
+        (timeline <= self.revealed).then_some(CopyPosition { timeline, flushed, whole_until_ms })
     }
 
     /// While the owner is silent, it may commit at any moment.

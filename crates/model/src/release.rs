@@ -69,6 +69,8 @@ features! {
         /// Commands that add no [violation](crate::violations) and are refused for no old one, and other rules for names,
         /// sleepers, upgrades and drills in two regions.
         Invariants: 0, 10;
+        /// Archives and scrubs of the copies in a following region.
+        FollowerUpkeep: 0, 10;
     }
     // The checks of these features are deleted in the next release.
     temporary {

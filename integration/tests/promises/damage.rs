@@ -34,7 +34,7 @@ fn scrub_and_damage(busy: Duration) {
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let ports = Vec::from_iter(cluster.nodes().iter().map(Node::app));
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 2).styled(&Style::STATELESS)).await?;
-        scrub_under_churn(cluster, busy).await?;
+        scrub_under_churn(cluster, cluster, busy).await?;
 
         let table = VictimTable::create(cluster, &view).await?;
         let victim = view.secondaries().next().context("a secondary")?;
@@ -56,7 +56,7 @@ fn scrub_and_damage(busy: Duration) {
 }
 
 /// Files are created, extended, truncated, rewritten and dropped, while one scrub follows the other.
-async fn scrub_under_churn(cluster: &Cluster, time: Duration) -> anyhow::Result<()> {
+pub async fn scrub_under_churn(owner: &Cluster, scrubbed: &Cluster, time: Duration) -> anyhow::Result<()> {
     const CHURN: [&str; 12] = [
         "CREATE TABLE churn AS SELECT n, repeat('x', 200) filler FROM generate_series(1, 8000) n",
         "CREATE INDEX ON churn (n)",
@@ -72,7 +72,7 @@ async fn scrub_under_churn(cluster: &Cluster, time: Duration) -> anyhow::Result<
         "DROP TABLE churn",
     ];
     let (admin, session, end) =
-        (cluster.admin().await?, cluster.nodes()[0].app().session().await?, Instant::now() + time);
+        (scrubbed.admin().await?, owner.nodes()[0].app().session().await?, Instant::now() + time);
     admin.rows("ALTER CLUSTER SET scrub_rate = '1GB/s'").await?;
     let churn = async {
         while Instant::now() < end {

@@ -1,6 +1,7 @@
 //! Promise: a server survives the loss of its region. A planned switch loses nothing, a forced failover only what it says, and
 //! the former owner keeps that.
 
+mod backups;
 mod combinations;
 mod copies;
 mod interrupted;

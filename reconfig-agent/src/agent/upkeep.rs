@@ -86,11 +86,11 @@ impl Agent {
                 instance.measure_wal_budget().await?;
             }
             self.release_wal(replica, instance, database, leads).await?;
-            // The archive that it wrote as the owner has ended.
+            // While a node runs release 0.9, the archive that it wrote as the owner ends with the switch.
             let mut archives = map.backups.of(database.id).peekable();
             let is_finished = archives.peek().is_some()
                 && archives.all(|archive| archive.finish_wait_ms(quorate_clock::unix_ms()) == 0);
-            if database.is_following() && is_finished {
+            if database.is_following() && is_finished && !map.supports(Feature::FollowerUpkeep) {
                 instance.release_log().await?;
             }
         }

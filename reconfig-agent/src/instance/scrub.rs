@@ -28,6 +28,12 @@ impl Instance {
         self.inner.sessions.repeated_row(WHAT, APPLIED, QUICK).await?.lsn(0)
     }
 
+    /// On a standby: the end of its WAL, replayed or not.
+    pub async fn received_lsn(&self) -> Result<Lsn, InstanceError> {
+        const RECEIVED: &str = "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())";
+        self.inner.sessions.repeated_row(WHAT, RECEIVED, QUICK).await?.lsn(0)
+    }
+
     pub async fn until_applied(&self, lsn: Lsn) -> Result<(), InstanceError> {
         let began = Instant::now();
         within("waiting for replay", REPLAY_DEADLINE, async {
@@ -64,7 +70,7 @@ impl Instance {
         Ok((redo, blocking(WHAT, read_all).await?))
     }
 
-    /// On a primary: whether the file belongs to a relation that is in the WAL. Its lock is awaited, so a truncation or a
+    /// On the lead replica: whether the file belongs to a relation that is in the WAL. Its lock is awaited, so a truncation or a
     /// drop that a standby has already replayed is over here too.
     pub async fn is_in_use(&self, file: RelationFile) -> Result<bool, InstanceError> {
         // Nothing changes a database that nobody can enter.

@@ -138,8 +138,7 @@ pub const DROP_SLOT: LifecycleRule = LifecycleRule::by_local_map(|part| match pa
 pub const CHECK: LifecycleRule = LifecycleRule::by_current_map(|part| match part {
     Existence(Creating | Importing | Live | Frozen) => Run,
     Existence(Dropping | Dropped) => Refuse(Gone),
-    Home(Alone | Owned | Switching | Closed | Local) => Run,
-    Home(Following) => Refuse(WrongState),
+    Home(Alone | Owned | Switching | Closed | Following | Local) => Run,
     Activity(Awake | FallingAsleep | Asleep | Waking | Stopped) => Run,
 });
 

@@ -393,6 +393,9 @@ problems! {
     GeoFailing { loss: String, error: String } = "geo_failing", Degraded, "failing",
         "Replication between the regions is failing: {error}. A failover would lose {loss}.",
         "Check the link and the other region with `SHOW GEO`.";
+    GeoUnknown { reason: String } = "geo_unknown", Degraded, "unknown",
+        "The state of the copies between the regions is unknown, because {reason}.",
+        "Try again, or ask another node.";
     GeoLagging { loss: String, progress: String } = "geo_lagging", Degraded, "lagging",
         "The following region is behind: {progress}. A failover would lose {loss}.",
         "Check the link's bandwidth, or lower the database's log_rate. Follow the lag with `SHOW GEO`.";

@@ -42,6 +42,8 @@ impl AdminStatement for CheckDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (mut maps, first) = (session.context.map_watch(), session.current_map().await?);
         let before = lookup::database(&first, &self.0)?;
+        let feature = before.is_following().then_some(Feature::FollowerUpkeep);
+        first.require(feature, "CHECK DATABASE in a following region")?;
         let request = first.database_value(before.id, &SCRUB_REQUEST).unwrap_or(0) + 1;
         session
             .propose(Command::SetDatabaseFacts {
@@ -82,7 +84,7 @@ impl AdminStatement for CheckDatabase {
                 changed = maps.changed() => changed.map_err(|_| SqlError::shutdown("this node is shutting down"))?,
                 _ = ticks.tick() => {
                     let mut reports = session.context.reports().await.into_iter();
-                    let primary = reports.find(|report| report.replica == database.current.primary && report.details.scrub.is_some());
+                    let primary = reports.find(|report| Some(report.replica) == database.lead_replica() && report.details.scrub.is_some());
                     let waiting = || "waiting for the primary; see SHOW STATUS".to_owned();
                     session.notice(primary.and_then(|report| report.progress()).unwrap_or_else(waiting)).await;
                 }

@@ -4,6 +4,7 @@ use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
 use crate::language::setting::SettingChanges;
 use crate::permission::Permission;
+use crate::problems::statement_name;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use crate::timestamp::iso8601;
@@ -372,7 +373,7 @@ impl AdminStatement for ForceFailover {
     }
 }
 
-/// Names the databases that the failover has renamed, and the earlier copies of those that are lost.
+/// Names the databases that the failover has renamed, the earlier copies of those that are lost, and those without backups.
 async fn tell_of_failover(
     session: &StatementContext,
     before: &PartitionMap,
@@ -390,8 +391,21 @@ async fn tell_of_failover(
             let warning = SqlError::warning(format!(
                 "{server_name}.{name} has no current copy here, but an earlier one is kept"
             ));
+            let quoted = [server_name, name].map(|name| statement_name(name)).join(".");
+            session.send_notice(warning.hint(format!("UNDROP DATABASE {quoted} ID {id} opens it."))).await;
+        }
+    }
+    let is_opened =
+        |name: &str| forced.iter().any(|database| database.name == name && database.phase.is_some());
+    for copy in
+        before.geo_databases(server.id).filter(|of| of.is_following() && is_opened(of.name_at_owner()))
+    {
+        let base = before.backups.written(copy.id).and_then(|record| record.contents_of(copy)?.base);
+        if base.is_none() && before.archive_policy(copy).address.is_some() {
+            let name = copy.name_at_owner();
+            let text = format!("{server_name}.{name} has no base backup in this region");
             session
-                .send_notice(warning.hint(format!("UNDROP DATABASE {server_name}.{name} ID {id} opens it.")))
+                .warn(format!("{text}, so no time before the end of its first can be restored here"))
                 .await;
         }
     }

@@ -36,10 +36,13 @@ pub async fn list(session: &StatementContext, map: &PartitionMap) -> Vec<Ongoing
     let (mut all, capacities, archives) =
         tokio::join!(fleet_work(session, map), context.capacities(), archives);
     all.extend(region_switches(map));
-    for database in map.databases.values().filter(|database| database.is_in_service()) {
-        all.extend(rollout(map, database, &capacities));
+    for database in
+        map.databases.values().filter(|database| database.is_in_service() || database.is_following())
+    {
+        all.extend(rollout(map, database, &capacities).filter(|_| !database.is_following()));
         all.extend(backups(map, database, archives.get(&database.id)));
-        all.extend(scrub(map, database, capacities.get(&database.current.primary).map(|copy| &copy.report)));
+        let lead = database.lead_replica().and_then(|lead| capacities.get(&lead));
+        all.extend(scrub(map, database, lead.map(|copy| &copy.report)));
     }
     all
 }

@@ -111,7 +111,7 @@ pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Pr
     }
     let map = context.map();
     let (local, of_regions) =
-        tokio::join!(with_survey(context, &map, true, database_rows), geo_rows(context, &map));
+        tokio::join!(with_survey(context, &map, true, database_rows), geo_rows(session, &map));
     // A tenant at its limit is no fault of the cluster.
     let is_fault = |problem: &Problem| {
         problem.severity() > ProblemSeverity::Note
@@ -212,7 +212,7 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     let began = Instant::now();
     let (mut rows, of_regions, of_audit, task_reports) = tokio::join!(
         with_survey(context, &map, has_majority, surveyed_rows),
-        geo_rows(context, &map),
+        geo_rows(session, &map),
         audit_problems(context, &map),
         ask_nodes(context, true)
     );
@@ -288,14 +288,22 @@ pub(super) async fn audit_problems(context: &dyn AdminContext, map: &PartitionMa
     faults.map(|(node, error)| Problem::of_audit(map.name_of(node), error)).collect()
 }
 
-async fn geo_rows(context: &dyn AdminContext, map: &PartitionMap) -> Vec<StatusRow> {
+async fn geo_rows(session: &StatementContext, map: &PartitionMap) -> Vec<StatusRow> {
     let mut rows = Vec::from_iter(map.violations().into_iter().map(of_violation).map(StatusRow::from));
-    let Some(geo) = context.geo().filter(|_| !map.regions.servers.is_empty()) else { return rows };
+    if map.regions.servers.is_empty() {
+        return rows;
+    }
     let status_row = |row: quorate_geo::GeoRow| {
         let copies = row.copies.map(|copies| format!("{copies}/3"));
         Some(StatusRow { problem: of_geo(&row)?, primary: None, copies })
     };
-    rows.extend(geo.rows().await.unwrap_or_default().into_iter().filter_map(status_row));
+    match async { session.geo()?.rows().await }.await {
+        Ok(found) => rows.extend(found.into_iter().filter_map(status_row)),
+        Err(error) => {
+            let subject = ProblemSubject::Node(session.context.config().name.clone());
+            rows.push(Problem::new(subject, ProblemKind::GeoUnknown { reason: error.message }).into());
+        }
+    }
     rows
 }
 

@@ -236,3 +236,16 @@ async fn a_silent_node_that_answers_another_is_not_blamed() {
     assert_eq!(problems, ["n2 link_suspect"]);
     assert!(text.contains("n4"), "{text}");
 }
+
+/// The fake node has no service for regions, like one that is starting.
+#[tokio::test]
+async fn status_is_not_healthy_while_the_state_of_the_other_region_is_unknown() {
+    let (port, client) = sound_cluster().await;
+    let mut map = port.cluster.state();
+    let ownership = regions::ownership::ServerOwnership::first(true);
+    let geo = regions::servers::GeoServer { region: "west".into(), ownership, ..Default::default() };
+    let server = map.server_named("s").unwrap().id;
+    map.regions.servers.insert(server, Extensible(geo));
+    port.cluster.set_map(map);
+    assert_eq!(status(&client).await.0, ["n1 geo_unknown"]);
+}

@@ -180,10 +180,7 @@ fn archives_meant(
     if records.is_empty() {
         let error = records::no_archive(&name.to_string());
         return Err(match lookup::database(map, name).ok().and_then(|database| map.geo_of(database)) {
-            Some(geo) => error.hint(format!(
-                "Each region has the backups of its own time as the owner. Try in {}.",
-                geo.region
-            )),
+            Some(geo) => error.hint(format!("Each region has backups of its own. Try in {}.", geo.region)),
             None => error,
         });
     }

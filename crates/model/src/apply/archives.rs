@@ -140,14 +140,15 @@ impl PartitionMap {
         }
         let database = self.database(id)?;
         let policy = self.archive_policy(database);
-        let is_arranged = self.backups.written(id).is_some_and(|record| record.place.suits(&policy));
-        if is_arranged || matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Following) {
+        let is_arranged = self.backups.written(id).is_some_and(|record| record.suits(&policy));
+        let is_left_to_owner =
+            database.is_following() && !self.supports_replayed(ReplayedFeature::FollowerUpkeep);
+        if is_arranged || is_left_to_owner || matches!(database.phase, Phase::Creating | Phase::Dropping) {
             return Ok(());
         }
         // The WAL that the other region wrote since would be a gap.
         let can_go_on = |record: &&ArchiveRecord| !record.is_deleting() && record.handed_over().is_none();
-        let former =
-            self.backups.of(id).filter(can_go_on).filter(|record| record.place.suits(&policy)).last();
+        let former = self.backups.of(id).filter(can_go_on).filter(|record| record.suits(&policy)).last();
         let (former, new) = (former.map(|record| record.id), new.filter(|(place, _)| place.suits(&policy)));
         let (server_id, name) = (database.server, database.name.clone());
         let is_full = self.backups.archives.len() >= MAX_ARCHIVES_OF_SERVER
@@ -175,6 +176,16 @@ impl PartitionMap {
             self.backups.archives.insert(record.id, record.into());
         }
         Ok(())
+    }
+
+    /// When a follower's copies are opened by force.
+    pub(super) fn note_fork(&mut self, id: DatabaseId) {
+        if !self.supports_replayed(ReplayedFeature::FollowerUpkeep) {
+            return;
+        }
+        for archive in Vec::from_iter(self.backups.of(id).map(|record| record.id)) {
+            self.archive_mut(archive).into_iter().for_each(ArchiveRecord::note_fork);
+        }
     }
 
     /// Before a drop changes the database's record.
@@ -279,6 +290,7 @@ impl ArchiveRecord {
                 let errand = self.job_mut(kind);
                 (errand.answered, errand.error) = (errand.answered.max(asked), error);
             }
+            ArchiveNote::ForkChecked { is_prefix } => self.note_fork_check(is_prefix),
             ArchiveNote::Failing(is_failing) => self.is_failing = is_failing,
             ArchiveNote::Point(point) => {
                 self.points.push(point);

@@ -148,6 +148,7 @@ impl PartitionMap {
             let all =
                 all.ok_or_else(|| CommandError::Unsafe("it has too few replicas to open".to_owned()))?;
             record.force_open(all, Some(&kept.facts));
+            self.note_fork(id);
         }
         record.change(DatabaseChange::Elect { coordinator })?;
         self.databases.insert(id, record);

@@ -27,6 +27,11 @@ pub const MAX_NAMED_POINTS: usize = 32;
 const FINISH_WAIT_MS: u64 = 15_000;
 /// Begins an archive's fact `absent.FROM_MS`, whose value is the time of the undo.
 const ABSENT: &str = "absent.";
+/// An archive's fact, set when its database is opened by force from a follower's copies. The copy that wrote the
+/// archive may have had more WAL than the one that is promoted (safety:archived-prefix).
+const FORK: &str = "fork";
+const FORK_UNCHECKED: &str = "unchecked";
+const FORK_DIVERGED: &str = "diverged";
 /// The latest gaps that the map lists.
 pub const MAX_NOTED_GAPS: usize = 8;
 /// A database fact: what it was restored from, in words.
@@ -307,6 +312,10 @@ pub enum ArchiveNote {
         voter: ReplicaId,
         drop_ms: u64,
     },
+    /// Whether the history after a forced failover has all that the archive holds. Since 0.10.
+    ForkChecked {
+        is_prefix: bool,
+    },
 }
 
 impl ArchiveRecord {
@@ -321,7 +330,40 @@ impl ArchiveRecord {
         matches!(self.life, ArchiveLife::Deleting { .. })
     }
 
-    /// Where its WAL ends, if its database went to the other region by a planned switch.
+    /// Whether the database may keep this archive under the policy.
+    pub fn suits(&self, policy: &ArchivePolicy<'_>) -> bool {
+        self.place.suits(policy) && !self.has_diverged()
+    }
+
+    /// Whether the archive has yet to be compared with the history after a forced failover.
+    pub fn awaits_fork_check(&self) -> bool {
+        self.facts.get(FORK).is_some_and(|state| state == FORK_UNCHECKED)
+    }
+
+    /// Whether the archive holds WAL that a forced failover has lost, or can no longer be checked for that.
+    pub fn has_diverged(&self) -> bool {
+        self.facts.get(FORK).is_some_and(|state| state == FORK_DIVERGED)
+    }
+
+    /// Whether everything in the archive is known to be in the database's history.
+    pub fn takes_wal(&self) -> bool {
+        !self.facts.contains_key(FORK)
+    }
+
+    /// Only the latest fork can be checked.
+    pub(crate) fn note_fork(&mut self) {
+        let state = if self.takes_wal() { FORK_UNCHECKED } else { FORK_DIVERGED };
+        self.facts.insert(FORK.to_owned(), state.to_owned());
+    }
+
+    pub(crate) fn note_fork_check(&mut self, is_prefix: bool) {
+        if self.awaits_fork_check() {
+            self.facts.remove(FORK);
+            self.facts.extend((!is_prefix).then(|| (FORK.to_owned(), FORK_DIVERGED.to_owned())));
+        }
+    }
+
+    /// Where its WAL ends, if it ended with a planned switch. That happens only while a node runs release 0.9.
     pub fn handed_over(&self) -> Option<(crate::Timeline, Lsn)> {
         let (timeline, end) = self.facts.get(crate::regions::servers::HANDED_OVER)?.split_once(' ')?;
         Some((crate::Timeline(timeline.parse().ok()?), end.parse().ok()?))

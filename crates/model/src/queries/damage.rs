@@ -89,7 +89,10 @@ impl PartitionMap {
             let has_read = |last: ScrubRecord| {
                 last.ended_ms != damage.last_scrub_ms && last.replicas.contains(&database.current.primary)
             };
-            !damage.is_requested && !self.scrub_record(database).is_some_and(has_read)
+            // A follower's copy is seeded from the owner's archive.
+            !damage.is_requested
+                && !database.is_following()
+                && !self.scrub_record(database).is_some_and(has_read)
         })
     }
 

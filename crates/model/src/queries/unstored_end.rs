@@ -83,6 +83,10 @@ impl PartitionMap {
         let archives = || self.backups.of(id).filter(|record| !record.is_deleting());
         let mut contents = archives().filter_map(|record| record.contents.as_ref());
         contents.find(|held| held.base.is_some() || held.from_ms.is_some())?;
+        // The owner stores the end. A copy may never have had it.
+        if kept.record.is_following() {
+            return Some(UnstoredEnd::Part);
+        }
         let ended_by_drop = archives().filter_map(|record| match &record.life {
             ArchiveLife::Ended { at_ms, unfinished, .. } if *at_ms == kept.at_ms => {
                 Some((record, unfinished))

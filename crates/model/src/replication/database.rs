@@ -261,6 +261,19 @@ impl Database {
         self.node_of(self.primary()?)
     }
 
+    /// The replica whose node directs archiving and scrubs: the primary, or in a following region the oldest copy that
+    /// is up.
+    pub fn lead_replica(&self) -> Option<ReplicaId> {
+        if !self.is_following() {
+            return self.primary();
+        }
+        self.replicas.iter().find(|(_, replica)| replica.state == ReplicaState::Up).map(|(id, _)| *id)
+    }
+
+    pub fn lead_node(&self) -> Option<NodeId> {
+        self.node_of(self.lead_replica()?)
+    }
+
     /// All configurations that a fence set must cover (safety:fence-covers-all).
     pub fn configurations(&self) -> impl Iterator<Item = &Configuration> {
         std::iter::once(&self.current).chain(self.previous.iter())

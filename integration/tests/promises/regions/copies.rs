@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
+use quorate_integration::damage::{self, FileDamage, VictimTable};
 use quorate_integration::density::{IDLE_AFTER, observe};
 use quorate_integration::driver::{self, http_get};
 use quorate_integration::regions::RegionSide::{East, West};
@@ -9,7 +10,7 @@ use quorate_integration::regions::{
     LocalRegions, RegionPair, RegionSide, SETTLE_LIMIT, has, whole_until, with_regions,
 };
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, backups, nemesis, wait};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, backups, copies, nemesis, wait};
 use std::time::{Duration, SystemTime};
 
 pub(super) fn through(regions: &LocalRegions, side: RegionSide, database: &str) -> Endpoint {
@@ -223,7 +224,6 @@ fn each_region_follows_the_other_and_a_near_store_replaces_the_link() {
             "the seeds took the link: {usage:?}"
         );
 
-        // The archive that begins with its return has the point too, before its first base backup.
         west.rows_within("CREATE RESTORE POINT 'first' FOR shop.orders", SETTLE_LIMIT).await?;
         for (admin, owner) in [(&west, East), (&east, West)] {
             admin.rows_within("SWITCHOVER SERVER shop", SETTLE_LIMIT).await?;
@@ -255,5 +255,45 @@ fn each_region_follows_the_other_and_a_near_store_replaces_the_link() {
             .await?
             .run("CREATE TABLE t ()")
             .await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_scrub_finds_a_damaged_copy_and_only_that() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        let (owner, follower) = (regions.cluster(East), regions.cluster(West));
+        let (east, west) = (regions.admin(East).await?, regions.admin(West).await?);
+        crate::damage::scrub_under_churn(owner, follower, Duration::from_secs(8)).await?;
+        let table = VictimTable::create(owner, &east.database(DEMO_DATABASE).await?).await?;
+        let app = through(regions, East, "app").session().await?;
+        let digest = app.value(damage::DIGEST).await?.context("no digest")?;
+        let end = app.value("SELECT pg_current_wal_flush_lsn()").await?.context("no position")?;
+
+        // The first copy's node runs the scrub.
+        for (index, kind, reason) in
+            [(1, FileDamage::FlipBit(77), "wrong checksum"), (0, FileDamage::Shorten, "lacks page")]
+        {
+            let view = west.database(DEMO_DATABASE).await?;
+            let replayed = format!("SELECT (pg_last_wal_replay_lsn() >= '{end}')::text");
+            for copy in &view.replicas {
+                wait::until("the table is replayed", SETTLE_LIMIT, async || {
+                    let answer = copies::query(copy, "app", &replayed).await?;
+                    Ok(if answer == "true" { Ok(()) } else { Err(answer) })
+                })
+                .await?;
+                copies::execute(copy, "app", "CHECKPOINT").await?;
+            }
+            let victim = &view.replicas[index];
+            table.damage(victim, kind)?;
+            ensure!(damage::check(follower).await? == [victim.replica.clone()], "{kind:?} was not found");
+            west.until_row("SHOW EVENTS", &[("event", "damaged"), ("reason", reason)], SETTLE_LIMIT).await?;
+            until_none(regions, West, "SHOW REPLICAS", &[("replica", &victim.replica)]).await?;
+            regions.settle(East).await?;
+            ensure!(copies::agree(&west.database(DEMO_DATABASE).await?, damage::DIGEST).await? == digest);
+        }
+        ensure!(damage::check(follower).await?.is_empty() && east.damage().await?.is_none());
+        Ok(())
     });
 }

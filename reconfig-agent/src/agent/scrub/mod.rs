@@ -1,5 +1,6 @@
 //! Finds damaged replicas. A primary's node compares the lengths of all replicas' files often, and has all their pages
-//! read rarely. What it finds goes into the map, and [`crate::decide`] repairs it.
+//! read rarely. What it finds goes into the map, and [`crate::decide`] repairs it. In a following region the
+//! lead copy's node does that.
 
 mod pass;
 mod tasks;
@@ -17,8 +18,18 @@ use quorate_model::settings::SCRUB_RATE;
 use quorate_model::{CopyProgress, Database, DatabaseId, Lsn, NodeId, ReplicaId};
 use quorate_pg_files::page::PAGE_BYTES;
 use quorate_transport::{Protocol, Replied};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
+
+/// The replicas that a scrub reads besides the lead.
+fn standbys_of(database: &Database, lead: ReplicaId) -> BTreeSet<ReplicaId> {
+    if database.is_following() {
+        database.copies().filter(|replica| *replica != lead).collect()
+    } else {
+        database.current.voters.clone()
+    }
+}
 
 impl Agent {
     async fn scrub(
@@ -29,7 +40,8 @@ impl Agent {
         request: u64,
         show: impl Fn(CopyProgress),
     ) -> Result<(), HostError> {
-        let mut pass = ScrubPass::new(self, instance, database, &database.current.voters);
+        let standbys = standbys_of(database, replica.id);
+        let mut pass = ScrubPass::new(self, instance, database, &standbys);
         let first = self.map();
         pass.compare_lengths().await?;
         pass.read_all(show).await?;
@@ -55,7 +67,7 @@ impl Agent {
         ) {
             self.0.map.propose(damage::forget_overwritten(database, file)).await?;
         }
-        let (ended_ms, is_whole) = (unix_ms(), replicas.len() > database.current.voters.len());
+        let (ended_ms, is_whole) = (unix_ms(), replicas.len() > standbys.len());
         let whole_ms =
             is_whole.then_some(ended_ms).or(map.scrub_record(database).and_then(|last| last.whole_ms));
         self.0.map.propose(ScrubRecord { request, ended_ms, whole_ms, replicas }.command(database)).await?;
@@ -90,8 +102,8 @@ impl Agent {
     ) -> Result<Replied<ScrubRequest>, HostError> {
         let (map, replica) = (self.map(), self.replica(replica).ok_or("the replica is not here")?);
         let database =
-            map.databases.get(&replica.database).filter(|database| database.primary_node() == Some(from));
-        let database = database.ok_or("only a primary's node scrubs")?;
+            map.databases.get(&replica.database).filter(|database| database.lead_node() == Some(from));
+        let database = database.ok_or("only the lead replica's node scrubs")?;
         // The LSNs of another history would mean nothing.
         let follows = replica.downstream.status().streaming == Some(database.epoch.term());
         let instance = replica.instance.real().filter(|_| follows || database.current.primary == replica.id);
@@ -110,6 +122,7 @@ impl Agent {
                 reply.with(files)
             }
             IncomingScrub::Checkpoint { reply } => instance.checkpoint().await.map(|()| reply.with(()))?,
+            IncomingScrub::Received { reply } => reply.with(instance.received_lsn().await?),
             IncomingScrub::Read { pieces, reply } => {
                 let _paced = self.0.scrub_pace.lock().await;
                 let began = Instant::now();

@@ -5,11 +5,15 @@
 //!
 //! - a page has a wrong checksum, also after a checkpoint;
 //! - it lacks a page whose WAL it has applied, and which another replica has both before and after that.
+//!
+//! A following region has no primary. Its lead copy stands in, but any other copy may be ahead of that one.
 
 use crate::agent::Agent;
 use crate::agent::host::HostError;
 use crate::instance::Instance;
-use crate::protocol::{CheckpointReplica, ListRelationFiles, ReadRelationPages, ScrubCall, ScrubRequest};
+use crate::protocol::{
+    CheckpointReplica, GetReceivedEnd, ListRelationFiles, ReadRelationPages, ScrubCall, ScrubRequest,
+};
 use quorate_model::damage::Damage;
 use quorate_model::relation::{PagesRead, RelationFile};
 use quorate_model::{CopyProgress, Database, Lsn, ReplicaId};
@@ -34,9 +38,9 @@ type Piece = (RelationFile, Range<u32>);
 
 pub struct ScrubPass<'a> {
     agent: &'a Agent,
-    primary: &'a Instance,
+    lead: &'a Instance,
     database: &'a Database,
-    /// The primary first. A standby that stops answering is left out from then on.
+    /// The lead replica first. A standby that stops answering is left out from then on.
     replicas: Vec<ReplicaId>,
     /// The most pages that any replica has of each file.
     files: BTreeMap<RelationFile, u32>,
@@ -46,12 +50,12 @@ pub struct ScrubPass<'a> {
 impl<'a> ScrubPass<'a> {
     pub fn new(
         agent: &'a Agent,
-        primary: &'a Instance,
+        lead: &'a Instance,
         database: &'a Database,
         standbys: &BTreeSet<ReplicaId>,
     ) -> Self {
-        let replicas = [database.current.primary].into_iter().chain(standbys.iter().copied()).collect();
-        ScrubPass { agent, primary, database, replicas, files: BTreeMap::new(), damaged: BTreeSet::new() }
+        let replicas = [lead.replica()].into_iter().chain(standbys.iter().copied()).collect();
+        ScrubPass { agent, lead, database, replicas, files: BTreeMap::new(), damaged: BTreeSet::new() }
     }
 
     /// Those that have answered throughout.
@@ -73,7 +77,8 @@ impl<'a> ScrubPass<'a> {
     pub async fn compare_lengths(&mut self) -> Result<(), HostError> {
         let mut listings = BTreeMap::new();
         for replica in self.replicas() {
-            let after = self.primary.applied_lsn().await?;
+            // A copy never catches up with another while the owner is away.
+            let after = if self.database.is_following() { Lsn(0) } else { self.wal_end().await? };
             if let Some(files) = self.ask_or_leave_out(replica, after, ListRelationFiles).await? {
                 listings.insert(replica, BTreeMap::from_iter(files));
             }
@@ -136,8 +141,8 @@ impl<'a> ScrubPass<'a> {
             return Ok(());
         }
         // A page that a crash or a base backup has torn is already whole in memory.
-        for replica in [self.database.current.primary, suspect] {
-            let after = self.primary.applied_lsn().await?;
+        for replica in [self.lead.replica(), suspect] {
+            let after = self.wal_end().await?;
             self.ask_or_leave_out(replica, after, CheckpointReplica).await?;
         }
         for _ in 0..TRIES {
@@ -170,7 +175,7 @@ impl<'a> ScrubPass<'a> {
                 read.is_some_and(|(redo, read)| read.count == 0 || !read.zero_runs.is_empty() && lsn < redo)
             };
             if lacks(self.read(suspect, &piece).await?)
-                && self.primary.is_in_use(file).await?
+                && self.lead.is_in_use(file).await?
                 && self
                     .read(witness, &piece)
                     .await?
@@ -207,7 +212,7 @@ impl<'a> ScrubPass<'a> {
             return Ok(false);
         }
         // New pages are zeros on the disk until then.
-        let after = self.primary.applied_lsn().await?;
+        let after = self.wal_end().await?;
         self.ask_or_leave_out(replica, after, CheckpointReplica).await?;
         for page in (end.saturating_sub(PROBE_PAGES)..end).rev() {
             if let Some((_, last)) =
@@ -224,13 +229,25 @@ impl<'a> ScrubPass<'a> {
         self.agent.mark_damaged(self.database.id, replica, damage).await
     }
 
-    /// Reads once the replica has applied all that the primary has flushed by now.
+    /// No replica has applied any WAL beyond this position.
+    async fn wal_end(&mut self) -> Result<Lsn, HostError> {
+        if !self.database.is_following() {
+            return Ok(self.lead.applied_lsn().await?);
+        }
+        let mut end = Lsn(0);
+        for replica in self.replicas() {
+            end = end.max(self.ask_or_leave_out(replica, Lsn(0), GetReceivedEnd).await?.unwrap_or_default());
+        }
+        Ok(end)
+    }
+
+    /// Reads once the replica has applied all that any other has by now.
     async fn read(
         &mut self,
         replica: ReplicaId,
         piece: &Piece,
     ) -> Result<Option<(Lsn, PagesRead)>, HostError> {
-        let after = self.primary.applied_lsn().await?;
+        let after = self.wal_end().await?;
         let reply = self.ask_or_leave_out(replica, after, ReadRelationPages(vec![piece.clone()])).await?;
         Ok(reply.and_then(|(redo, mut pieces)| Some((redo, pieces.pop()?))))
     }
@@ -254,7 +271,7 @@ impl<'a> ScrubPass<'a> {
         reply: Result<T, String>,
     ) -> Result<Option<T>, HostError> {
         match reply {
-            Err(error) if replica != self.database.current.primary => {
+            Err(error) if replica != self.lead.replica() => {
                 tracing::debug!(database = %self.database.id, %replica, error, "a replica is left out of a scrub");
                 self.replicas.retain(|other| *other != replica);
                 Ok(None)

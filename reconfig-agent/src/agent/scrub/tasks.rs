@@ -1,6 +1,7 @@
-//! The tasks that look after the data of each primary on this node.
+//! The tasks that look after the data of each primary on this node, and of each lead copy of a following region.
 
 use super::pass::ScrubPass;
+use super::standbys_of;
 use crate::agent::Agent;
 use crate::agent::replica::LocalReplica;
 use crate::instance::Instance;
@@ -8,7 +9,9 @@ use parking_lot::Mutex;
 use quorate_clock::unix_ms;
 use quorate_model::damage::{SCRUB_REQUEST, ScrubRecord};
 use quorate_model::settings::SCRUB_INTERVAL;
-use quorate_model::{CopyProgress, Database, Epoch, Feature, PartitionMap, ReplicaId, Timeline};
+use quorate_model::{
+    CopyProgress, Database, Epoch, Feature, PartitionMap, ReplicaId, ReplicaState, Timeline,
+};
 use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, WorkKind, waiting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,6 +80,10 @@ fn due_ms(last: Option<&ScrubRecord>, primary_since_ms: u64, interval_ms: u64) -
 /// The record, if it is stable under this replica.
 fn led_by<'m>(map: &'m PartitionMap, replica: &LocalReplica) -> Option<&'m Database> {
     let database = map.databases.get(&replica.database)?;
+    if database.is_following() {
+        let leads = database.lead_replica() == Some(replica.id);
+        return (leads && map.supports(Feature::FollowerUpkeep)).then_some(database);
+    }
     let is_led = database.is_stable() && database.current.primary == replica.id;
     (is_led && replica.state().leading.is_some() && map.supports(Feature::Repair)).then_some(database)
 }
@@ -99,8 +106,10 @@ fn follow_primaries(agent: &Agent, watched: &mut BTreeMap<ReplicaId, WatchedPrim
     let map = agent.map();
     watched.retain(|_, known| {
         let replica = &known.primary.replica;
-        let is_same =
-            |now: &Database| now.primary_since == known.since && !now.is_dropping() && !now.is_asleep();
+        let is_same = |now: &Database| {
+            let has_other_lead = now.is_following() && now.lead_replica() != Some(replica.id);
+            now.primary_since == known.since && !now.is_dropping() && !now.is_asleep() && !has_other_lead
+        };
         map.databases.get(&replica.database).is_some_and(is_same) && !replica.state().is_gone
     });
     for replica in agent.replicas() {
@@ -165,6 +174,11 @@ impl Primary {
     }
 
     fn followers(&self, database: &Database) -> BTreeSet<ReplicaId> {
+        if database.is_following() {
+            let mut others = standbys_of(database, self.replica.id);
+            others.retain(|other| database.replicas[other].state == ReplicaState::Up);
+            return others;
+        }
         &database.current.voters & &self.agent.0.upstreams.followers(database.id)
     }
 
@@ -195,7 +209,10 @@ impl Primary {
         let followers = self.followers(&database);
         let mut pass = ScrubPass::new(&self.agent, &self.instance, &database, &followers);
         match pass.compare_lengths().await {
-            Err(_) if !self.instance.accepts_sql() => return Ok(NextRun::Within(COMPARE_AGAIN)),
+            // Copies may stand at different positions for as long as the owner is away.
+            Err(_) if !self.instance.accepts_sql() || database.is_following() => {
+                return Ok(NextRun::Within(COMPARE_AGAIN));
+            }
             compared => compared?,
         }
         let is_whole = pass.replicas().len() > followers.len();
@@ -239,6 +256,12 @@ impl Primary {
             }
             NextScrub::Unplanned => return Ok(NextRun::OnTrigger),
         };
+        // A lead copy may wait for its seed for any time.
+        if !self.instance.accepts_sql()
+            && self.stable_record().is_some_and(|database| database.is_following())
+        {
+            return Ok(NextRun::Within(TASK_PAUSE));
+        }
         // Each change of the map that ends this run early also triggers the next.
         let mut maps = self.agent.0.watch.clone();
         let _place = tokio::select! {

@@ -10,7 +10,7 @@ use crate::timestamp::iso8601;
 use quorate_backup::ArchiveStatus;
 use quorate_backup::restore_plan::is_dropped;
 use quorate_model::backups::{ArchiveLife, ArchiveRecord, LogGap};
-use quorate_model::{Database, DatabaseName, PartitionMap, SqlError, lookup};
+use quorate_model::{Database, DatabaseName, Feature, PartitionMap, SqlError, lookup};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ impl AdminStatement for ShowBackups {
             |database: &Database| map.servers.get(&database.server).map_or("", |server| &server.name);
         let live = map.databases.values().filter(|d| !d.is_dropping() && is_meant(server_of(d), &d.name));
         let archived = live.clone().filter(|database| map.archive_policy(database).address.is_some());
-        let nodes = BTreeSet::from_iter(archived.filter_map(Database::primary_node));
+        let nodes = BTreeSet::from_iter(archived.filter_map(Database::lead_node));
         let statuses = match session.context.backups() {
             Some(backups) => backups.statuses(nodes).await,
             None => Default::default(),
@@ -73,8 +73,7 @@ impl AdminStatement for ShowBackups {
         let mut rows = Vec::new();
         for database in live {
             let (names, written) = ((server_of(database), &*database.name), map.backups.written(database.id));
-            // Its owner writes its archive.
-            if !database.is_following() {
+            if !database.is_following() || map.supports(Feature::FollowerUpkeep) {
                 rows.push(live_row(&map, database, names, written, statuses.get(&database.id)));
             }
             let ended = map.backups.of(database.id).filter(|record| record.life != ArchiveLife::Written);

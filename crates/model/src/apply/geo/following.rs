@@ -50,6 +50,9 @@ impl PartitionMap {
     /// Its nodes delete the replicas that the map no longer has.
     pub(super) fn delete_copy(&mut self, id: DatabaseId, now_ms: u64) -> Changed {
         self.supersede(id, "the copies are deleted", now_ms)?;
+        if self.backups.written(id).is_some() {
+            self.end_archive(id, false, now_ms);
+        }
         self.remove_database(id);
         self.access.passwords.remove(&id);
         Ok(())

@@ -252,6 +252,7 @@ impl PartitionMap {
                 (WHOLE_UNTIL.0.to_owned(), whole_until_ms.map(|ms| ms.to_string()).unwrap_or_default());
             self.set_database_facts(id, [whole].into())?;
             self.availability.add_database(id, now_ms);
+            self.note_fork(id);
             self.distrust_password(id);
         }
         if geo.follows() {
@@ -434,12 +435,19 @@ impl PartitionMap {
     /// The replicas that hold exactly the end of the WAL follow the new owner as they are. Others are seeded anew.
     fn follow_on(&mut self, mut database: Database, stopped_ms: u64) -> Changed {
         let Phase::HandingOver { end } = database.phase else { return Ok(()) };
-        let archive = self.backups.written(database.id).map(|record| record.id);
-        self.end_archive(database.id, true, stopped_ms);
-        if let Some(archive) = archive {
-            self.archive_mut(archive)?
-                .facts
-                .insert(HANDED_OVER.to_owned(), format!("{} {}", end.timeline.0, end.lsn));
+        if self.supports_replayed(ReplayedFeature::FollowerUpkeep) {
+            // The copies go on with the archive. They have no primary to check a fork against.
+            for archive in Vec::from_iter(self.backups.of(database.id).map(|record| record.id)) {
+                self.archive_mut(archive).into_iter().for_each(|record| record.note_fork_check(false));
+            }
+        } else {
+            let archive = self.backups.written(database.id).map(|record| record.id);
+            self.end_archive(database.id, true, stopped_ms);
+            if let Some(archive) = archive {
+                self.archive_mut(archive)?
+                    .facts
+                    .insert(HANDED_OVER.to_owned(), format!("{} {}", end.timeline.0, end.lsn));
+            }
         }
         self.availability.retire(&database, stopped_ms);
         self.availability.forget_database(database.id);
