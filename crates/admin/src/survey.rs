@@ -9,14 +9,17 @@ use quorate_fleet::{Layout, follows};
 use quorate_geo::{GeoRow, GeoState};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::backups::ArchiveRecord;
+use quorate_model::copy_ends::CopyEnd;
 use quorate_model::disk::Size;
 use quorate_model::imports::{IMPORT_STATE, STALLED};
+use quorate_model::regions::servers::GeoServer;
 use quorate_model::settings::RECOVERY_TIME;
 use quorate_model::sleep::SLEPT_LOST_SLOT;
+use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::violations::{MapViolation, ViolationKind};
 use quorate_model::{
     Database, DatabaseId, DiskReport, DiskState, GateReport, NodeFault, NodeId, NodeRecord, NodeVerdicts,
-    PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, SettingOwner, Wraparound,
+    PartitionMap, ReplicaId, ReplicaReport, ReplicaState, RunState, Server, SettingOwner, Wraparound,
 };
 use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
 use quorate_reconfig_agent::decide::repair_order::ReplicaFault;
@@ -25,6 +28,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A shorter wait for a quorum or a backend is only slowness.
 const LONG_WAIT_MS: u64 = 2_000;
+/// After a drop, the regions have this long to tell each other where the database and its copy end.
+const ENDS_WAIT_MS: u64 = 10_000;
+/// Databases that one problem names.
+const MAX_NAMED: usize = 10;
 
 pub fn of_missing_backups(map: &PartitionMap) -> Option<ProblemKind> {
     let mut without = map.databases.values().filter(|database| {
@@ -97,6 +104,49 @@ pub fn of_geo(row: &GeoRow) -> Option<Problem> {
         ProblemSubject::Geo { server: row.server.clone(), database: row.database.clone() },
         kind,
     ))
+}
+
+/// The dropped databases whose backups lack commits, once their voters have had the time to store those.
+pub fn of_dropped_archives(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
+    let is_short = |database: &&Database| {
+        map.unstored_end(database.id) == Some(UnstoredEnd::Whole)
+            && map.backups.of(database.id).all(|archive| archive.finish_wait_ms(now_ms) == 0)
+    };
+    let problem = |database: &Database| {
+        let kind = ProblemKind::DroppedUnarchived { id: database.id.to_string() };
+        Problem::new(ProblemSubject::database(map, database), kind)
+    };
+    map.tenants.dropped.values().map(|kept| &kept.record).filter(is_short).map(problem).collect()
+}
+
+/// For each server, the sleeping and dropped databases whose copies in the other region may lack commits.
+pub fn of_short_copies(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
+    let mut by_server = BTreeMap::<_, Vec<String>>::new();
+    for sleeper in map.geo_servers().flat_map(|(server, _)| map.geo_databases(server.id)) {
+        // One that has no recorded end is being seeded, which has a problem of its own.
+        if matches!(map.copy_end(sleeper.id), Some(CopyEnd::Short { .. })) {
+            by_server.entry(sleeper.server).or_default().push(format!("{} (asleep)", sleeper.name));
+        }
+    }
+    for kept in map.tenants.dropped.values().filter(|kept| !kept.record.is_following()) {
+        let Database { id, server, name, .. } = &kept.record;
+        let is_short = match map.copy_end(*id) {
+            None | Some(CopyEnd::Complete) => false,
+            Some(CopyEnd::Short { .. }) => true,
+            Some(CopyEnd::Unknown) => now_ms >= kept.at_ms + ENDS_WAIT_MS,
+        };
+        if is_short {
+            by_server.entry(*server).or_default().push(format!("{name} (dropped, {id})"));
+        }
+    }
+    let problem = |(server, geo): (&Server, &GeoServer)| {
+        let names = by_server.get(&server.id)?;
+        let mut databases = names[..names.len().min(MAX_NAMED)].join(", ");
+        databases.extend((names.len() > MAX_NAMED).then(|| format!(" and {} more", names.len() - MAX_NAMED)));
+        let kind = ProblemKind::GeoCopyShort { region: geo.region.clone(), databases };
+        Some(Problem::new(ProblemSubject::Geo { server: server.name.clone(), database: None }, kind))
+    };
+    map.geo_servers().filter_map(problem).collect()
 }
 
 pub fn of_violation(MapViolation { server, database, kind }: MapViolation) -> Problem {

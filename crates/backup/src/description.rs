@@ -5,12 +5,13 @@ use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::keys::Keyring;
 use quorate_model::backups::{FormerServer, REPLACED};
 use quorate_model::facts::travel::is_setting;
-use quorate_model::parameters::Parameters;
+use quorate_model::parameters::{self, Parameters};
 use quorate_model::roles::ServerRoles;
 use quorate_model::settings::{Setting, TIER};
 use quorate_model::shared::CopyOnWrite;
 use quorate_model::{
-    Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, SettingOwner, TlsRule, TravelPath,
+    Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, ServerTravelPath, SettingOwner,
+    TlsRule, TravelPath,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -63,15 +64,16 @@ impl OwnSettings {
     fn of(map: &PartitionMap, owner: SettingOwner<'_>) -> OwnSettings {
         let own = |setting: &Setting| Some((setting.name.to_owned(), map.own_setting(owner, setting)?));
         OwnSettings {
-            // A restored server is another one than that which the other region follows.
-            settings: owner
-                .scope()
-                .settings()
-                .filter(|setting| **setting != quorate_model::settings::GEO)
-                .filter_map(own)
-                .collect(),
+            settings: owner.scope().settings().filter_map(own).collect(),
             parameters: map.own_parameters(owner),
         }
+    }
+
+    /// The settings and parameters that go along with a server on this path.
+    pub fn carried(&self, path: ServerTravelPath) -> OwnSettings {
+        let mut parameters = self.parameters.clone();
+        parameters.retain(|name, _| path.carries(&format!("{}{name}", parameters::PREFIX)));
+        OwnSettings { settings: path.carried(Some(&self.settings)), parameters }
     }
 }
 
@@ -89,7 +91,7 @@ impl InheritedSettings {
         InheritedSettings {
             cluster: is_common.then(|| OwnSettings::of(map, SettingOwner::Cluster)),
             tiers: tiers.map(|name| (name.clone(), OwnSettings::of(map, SettingOwner::Tier(name)))).collect(),
-            server: OwnSettings::of(map, SettingOwner::Server(server)),
+            server: OwnSettings::of(map, SettingOwner::Server(server)).carried(ServerTravelPath::Restore),
         }
     }
 }

@@ -6,13 +6,14 @@ use crate::checks::{self, CATCH_UP_LIMIT};
 use crate::context::GeoNode;
 use crate::link::{CallFailure, QUICK};
 use crate::pairing::NO_MAJORITY;
+use crate::progress::gather;
 use crate::remote_archive::RemoteDatabase;
 use crate::wire::{CheckServer, GetRegionNews, RegionRefusal, printable};
 use quorate_clock::unix_ms;
 use quorate_fleet::Layout;
 use quorate_model::regions::news::{GeoCommand, HeardNews, RegionNews, ServerNews};
 use quorate_model::regions::ownership::RegionRole;
-use quorate_model::{Command, Extensible, Lsn, PartitionMap, ServerId};
+use quorate_model::{Command, Database, Extensible, Lsn, PartitionMap, ServerId};
 use quorate_partition_map::MapError;
 use quorate_tasks::{Backoff, KeyedTasks, NextRun, Task, TaskFuture, TaskResult, progress};
 use std::collections::{BTreeMap, BTreeSet};
@@ -210,6 +211,7 @@ async fn hear(node: &Arc<GeoNode>, region: &str, seen: u64) -> Result<u64, Liste
         let is_placed = !is_urgent && place_new(node, &map, &theirs, &mut heard).await;
         if is_placed || map.is_news(region, &theirs) {
             step = find_holders(node, &map, &theirs, &mut heard).await.unwrap_or(step);
+            heard.copy_ends.extend(ends_of_dropped(node, &map, region, &theirs).await);
             heard.news.servers.push(theirs);
         }
     }
@@ -247,6 +249,28 @@ async fn find_holders(
         (_, RegionRole::Superseded) => Some("follow"),
         _ => None,
     }
+}
+
+/// How far the copies are of the databases that the owner has dropped. They get no more WAL.
+async fn ends_of_dropped(
+    node: &GeoNode,
+    map: &PartitionMap,
+    region: &str,
+    theirs: &ServerNews,
+) -> BTreeMap<String, Lsn> {
+    let followed = map.geo_server_keyed(region, &theirs.key).filter(|(_, geo)| geo.follows());
+    let Some(((server, _), manifest)) = followed.zip(theirs.manifest.as_ref()) else {
+        return BTreeMap::new();
+    };
+    let is_dropped = |copy: &&Database| !manifest.databases.contains_key(&map.geo_id(copy));
+    let dropped = Vec::from_iter(map.geo_databases(server.id).filter(is_dropped));
+    if dropped.is_empty() {
+        return BTreeMap::new();
+    }
+    let progress = gather(node, map, Some(server.id)).await;
+    // An election takes the best copy or both others.
+    let end = |copy: &Database| Some((map.geo_id(copy), progress.ranked(copy).get(1)?.0.flushed));
+    dropped.into_iter().filter_map(end).collect()
 }
 
 /// Places the databases that have no copies here. True if that changes the server's record.

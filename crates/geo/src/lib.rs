@@ -48,6 +48,13 @@ impl Geo {
         sent.is_some_and(|sent| sent.copies.lock().lacks(end, context::monotonic_ms()))
     }
 
+    /// Records how far the copies of a database are, whose primary on this node is about to sleep.
+    pub async fn record_copies_end(&self, database: &quorate_model::Database) {
+        if let Some(node) = self.0.node.get() {
+            sender::record_copies_end(node, database).await;
+        }
+    }
+
     /// Follows, serves and switches servers until `stop`. Before this, the node answers only calls about pairing.
     pub fn start(&self, parts: GeoParts, stop: &CancellationToken) {
         let node = self.0.node.get_or_init(|| Arc::new(GeoNode::new(self.0.link.clone(), parts))).clone();

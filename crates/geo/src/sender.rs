@@ -86,6 +86,14 @@ async fn sample(
     last.filter(|(_, of, _)| *of == term).map(|(.., sample)| sample)
 }
 
+/// Before a database sleeps, and while it does. After a failure the map only knows less.
+pub async fn record_copies_end(node: &GeoNode, database: &Database) {
+    let held = node.sent.lock().get(&database.id).and_then(|sent| sent.copies.lock().held());
+    if let Some(command) = node.map().record_copies_end(database, held.map(|held| held.flushed)) {
+        let _ = tokio::time::timeout(IDLE_ANSWER, node.link.propose(command)).await;
+    }
+}
+
 /// The map answers a copy that has every commit. One that lacks some wakes the database.
 async fn while_asleep(
     node: &GeoNode,
@@ -128,6 +136,10 @@ pub async fn wal(
     let sent = node.sent.lock().entry(asked.id).or_default().clone();
     sent.copies.lock().note(request.replica, request.holds, monotonic_ms());
     if asked.is_asleep() {
+        // Only the primary's node hears from all copies.
+        if asked.node_of(asked.current.primary) == Some(node.link.node) {
+            record_copies_end(node, asked).await;
+        }
         return while_asleep(node, asked, &request).await;
     }
     wait_for_wal(node, asked, &request).await;

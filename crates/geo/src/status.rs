@@ -7,7 +7,6 @@ use crate::state::second_best;
 use crate::wire::{CopySummary, GeoLag, GetCopies, RegionCopies, printable};
 use quorate_clock::unix_ms;
 use quorate_model::regions::servers::{GeoServer, WHOLE_UNTIL};
-use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{Database, PartitionMap, Server};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -215,13 +214,9 @@ pub async fn rows(node: &GeoNode) -> Vec<GeoRow> {
             map.tenants.dropped.values().filter(|kept| kept.record.server == server.id && kept.is_surplus())
         {
             let which = format!("DATABASE {} ID {}", map.full_name(&kept.record), kept.record.id);
-            // Its instances are laid out for that name.
-            let opens = match kept.record.name == SERVER_DATABASE {
-                true => "it cannot be opened beside its successor".to_owned(),
-                false => format!("UNDROP {which} AS name opens it"),
-            };
-            let detail =
-                format!("it may have commits that the owner lacks; {opens}, PURGE {which} deletes it");
+            let detail = format!(
+                "it may have commits that the owner lacks; UNDROP {which} AS name opens it, PURGE {which} deletes it"
+            );
             let whole_until_ms = WHOLE_UNTIL.of(Some(&kept.facts));
             rows.push(GeoRow {
                 whole_until_ms,

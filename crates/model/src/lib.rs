@@ -50,7 +50,7 @@ pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
 pub use extensible::Extensible;
 pub use facts::Facts;
-pub use facts::travel::TravelPath;
+pub use facts::travel::{ServerTravelPath, TravelPath};
 pub use fleet::{Drain, DrainGoal, Fleet, FleetCommand, PlanStep, StepAction, StepReason};
 pub use ids::{ClusterId, DatabaseId, NodeId, OperationId, ReplicaId, ServerId};
 pub use lease::LeaseTargets;
@@ -66,8 +66,8 @@ pub use operation::{Operation, OperationKind, OperationState, OperationStep, Swi
 pub use position::{HistoryEntry, Position, Relation};
 pub use queries::imports;
 pub use queries::{
-    capacity, damage, lookup, needs, parameters, postgres, promises, region_changes, setting_values, sleep,
-    slots, unstored_end, upgrade, violations,
+    capacity, copy_ends, damage, lookup, needs, parameters, postgres, promises, region_changes,
+    setting_values, sleep, slots, unstored_end, upgrade, violations,
 };
 pub use release::{Feature, Release};
 pub use replication::DatabaseTable;

@@ -273,7 +273,7 @@ impl StatementRun<'_> {
         if let Some(source) = &creation.template {
             let source = self.template(source, &creation).await?;
             needs = map.needs_of(source).map(str::to_owned).collect();
-            facts.extend(TravelPath::Template.carried(map.database_facts.get(&source)));
+            facts = map.opening_facts(TravelPath::Template, map.database_facts.get(&source), facts);
             facts.extend([TEMPLATE.entry(source)]);
             template = Some(source);
         }

@@ -325,6 +325,9 @@ fn unarchived_commits_are_not_deleted_silently_after_a_drop() {
             ensure!(code == "55000" && text.contains("demo.app") && text.contains("last commits"), "{text}");
         }
         ensure!(was_warned(), "DROP DATABASE gave no warning");
+        admin
+            .until_row("SHOW STATUS", &[("name", "demo.app"), ("code", "dropped_unarchived")], HEAL_LIMIT)
+            .await?;
         admin.rows("PURGE DATABASE demo.app KEEP BACKUPS").await?;
         ensure!(was_warned(), "PURGE DATABASE gave no warning");
         admin.rows("DROP SERVER demo").await?;

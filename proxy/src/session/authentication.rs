@@ -16,7 +16,7 @@ use crate::rpc::{GetRole, LockTableFull, RoleLookup, WakeForLogin};
 use crate::scram::ScramVerifier;
 use crate::session_facts::SessionGrant;
 use quorate_model::roles::PASSWORD;
-use quorate_model::tenants::{IS_NEW, REFUSES_LOGINS, SERVER_DATABASE};
+use quorate_model::tenants::{REFUSES_LOGINS, SERVER_DATABASE};
 use quorate_model::{DatabaseId, Feature, NodeFault, NodeId, PartitionMap, Release, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::os::unix::fs::MetadataExt;
@@ -455,7 +455,7 @@ async fn role_at_primary(
         return Err(error.hint("Retry after 10 seconds."));
     }
     let _turn = timeout_at(until, turns.acquire()).await.map_err(|_| follow.too_late())?;
-    let is_new = |map: &PartitionMap| map.has_flag(target.database, &IS_NEW);
+    let is_new = |map: &PartitionMap| map.holds_logins(target.database);
     // A wake tells whether the database has its server's roles.
     if follow.primary().await?.node == NodeId::OTHER_REGION && may_wake {
         let _ = shared.ask(NodeId::OTHER_REGION, WakeForLogin { database: target.database }).await;

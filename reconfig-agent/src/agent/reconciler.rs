@@ -9,7 +9,8 @@ use super::replica::LocalReplica;
 use crate::instance::{PostmasterState, StopMode};
 use quorate_clock::{boot_now, nanos};
 use quorate_model::{
-    Database, DatabaseId, DatabaseTable, InstanceRole, PartitionMap, Phase, ReplicaId, RunState,
+    Command, Database, DatabaseId, DatabaseTable, Epoch, InstanceRole, PartitionMap, Phase, ReplicaId,
+    RunState,
 };
 use quorate_tasks::{Backoff, Task, begin_run, progress, report_failure, waiting};
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 /// For a replica with unfinished work, and for a primary, whose passes check its lease. A reconciler also runs after
 /// every order and every change of its database, its postmaster or its stream.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
+const RECORD_END_LIMIT: Duration = Duration::from_secs(2);
 /// For a standby that streams and has unfinished work.
 const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
 /// For a standby that streams and has nothing left to do. No reaction depends on this interval.
@@ -511,7 +513,9 @@ impl Agent {
         let is_kept = map.tenants.keeps(replica.id);
         tracing::info!(database = %replica.database, replica = %replica.id, is_kept, "dropped from the map");
         let _changing = replica.changing.lock().await;
+        let led = replica.state().leading;
         self.end_service(replica, "the database was dropped").await;
+        let record_end = led.and_then(|term| self.end_of_commits(map, replica.database, term));
         self.count_wal(replica.database);
         self.0.upstreams.forget(replica.database);
         if is_kept {
@@ -519,7 +523,20 @@ impl Agent {
         } else {
             replica.instance.destroy().await?;
         }
+        if let Some(command) = record_end {
+            // Without it, both regions say that the end is unknown.
+            let _ = tokio::time::timeout(RECORD_END_LIMIT, self.0.map.propose(command)).await;
+        }
         Ok(ReconcileResult::Gone)
+    }
+
+    /// For the last primary of a dropped database, after its streams are cut. Each commit that it has acknowledged was
+    /// flushed by a secondary, or precedes its promotion.
+    fn end_of_commits(&self, map: &PartitionMap, database: DatabaseId, term: Epoch) -> Option<Command> {
+        let record =
+            &map.tenants.dropped.get(&database).filter(|kept| kept.record.epoch.term() == term)?.record;
+        let flushed = self.0.upstreams.flushes(database).into_values().max()?;
+        map.record_commits_end(database, flushed.max(record.lineage.last()?.start_lsn))
     }
 }
 

@@ -345,6 +345,9 @@ problems! {
     BackupDamaged { error: String } = "backup_damaged", Degraded, "open",
         "The backup failed its last proof: {error}.",
         "Run `BACKUP DATABASE {target}`, and then `VERIFY BACKUP {target}`.";
+    DroppedUnarchived { id: String } = "dropped_unarchived", Note, "dropped",
+        "The backups of the dropped database {id} may lack its last commits, so its data is kept beyond keep_dropped_s.",
+        "To archive them, run `UNDROP DATABASE {target} ID {id}`, and drop it again once its backups are ok. To give them up, run `PURGE DATABASE {target} ID {id} KEEP BACKUPS`.";
 
     // Roles, slots, imports and parameters.
     RolesStuck { error: String } = "roles_stuck", Degraded, "roles",
@@ -423,6 +426,9 @@ problems! {
     OtherRegionInconsistent { region: String, text: String } = "other_region_inconsistent", Degraded, "inconsistent",
         "In region {region}, {text}.",
         "Run `quorate status` there, which has the next step.";
+    GeoCopyShort { region: String, databases: String } = "geo_copy_short", Note, "behind",
+        "Region {region} has not confirmed the last commits of {databases}.",
+        "A sleeping database's copies catch up when the link works; see `SHOW GEO`. Undrop a dropped one only in this region.";
     GeoKept { reason: String } = "geo_kept", Note, "kept",
         "An earlier copy is kept, because {reason}.",
         "Save what you need from the copy, and then purge it.";

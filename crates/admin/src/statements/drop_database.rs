@@ -71,6 +71,9 @@ impl AdminStatement for DropDatabase {
                 session.warn(warning).await;
             }
         }
+        if let Some(sleeper) = sleeper {
+            super::dropped::warn_of_short_copy(session, &map, sleeper).await;
+        }
         session.operation_started("DROP DATABASE", applied).await
     }
 }

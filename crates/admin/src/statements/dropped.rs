@@ -9,11 +9,13 @@ use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_backup::restore_plan::of_dropped;
 use quorate_model::backups::REPLACED;
+use quorate_model::copy_ends::CopyEnd;
+use quorate_model::disk::Size;
 use quorate_model::settings::KEEP_DROPPED_S;
 use quorate_model::tenants::DroppedDatabase;
 use quorate_model::{
-    BackupCommand, Command, DatabaseId, DatabaseName, PartitionMap, SettingOwner, SqlError, TenantCommand,
-    lookup,
+    BackupCommand, Command, Database, DatabaseId, DatabaseName, PartitionMap, SettingOwner, SqlError,
+    TenantCommand, lookup,
 };
 use std::sync::Arc;
 
@@ -130,6 +132,41 @@ async fn show_dropped(session: &StatementContext) -> Result<Vec<ResultRow>, SqlE
     Ok(map.tenants.dropped_by_age().into_iter().map(row).collect())
 }
 
+/// How far copies are behind, in words. `None` if they have every commit.
+fn shortfall(end: CopyEnd) -> Option<String> {
+    match end {
+        CopyEnd::Complete => None,
+        CopyEnd::Short { bytes } => {
+            Some(format!("The copy has not confirmed the last {} of WAL.", Size(bytes)))
+        }
+        CopyEnd::Unknown => Some("The end of the commits, or that of the copy, is not known.".to_owned()),
+    }
+}
+
+fn notice_of_copy(end: CopyEnd) -> SqlError {
+    let copy = "this was a copy of the other region's database";
+    match shortfall(end) {
+        None => SqlError::notice(format!(
+            "{copy}; it has every commit, and the settings that had reached this region"
+        )),
+        Some(detail) => SqlError::warning(format!("{copy}, and may lack its last commits and settings"))
+            .detail(detail)
+            .hint("If SHOW DROPPED lists the database in that region, UNDROP there has all."),
+    }
+}
+
+/// For a sleeping or dropped database of this region, with the map from before its drop or purge.
+pub async fn warn_of_short_copy(session: &StatementContext, map: &PartitionMap, database: &Database) {
+    let detail = map.copy_end(database.id).filter(|_| !database.is_following()).and_then(shortfall);
+    if let Some((detail, geo)) = detail.zip(map.geo(database.server)) {
+        let name = map.full_name(database);
+        let region = &geo.region;
+        let warning =
+            SqlError::warning(format!("the copy of {name} in region {region} may lack its last commits"));
+        session.send_notice(warning.detail(detail)).await;
+    }
+}
+
 #[derive(Debug)]
 struct UndropDatabase {
     choice: DroppedChoice,
@@ -141,6 +178,7 @@ impl AdminStatement for UndropDatabase {
         let map = session.current_map().await?;
         let database = self.choice.find(&map)?[0];
         wait_until_set_aside(session, database).await;
+        let map = session.context.map();
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
         let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
@@ -148,15 +186,8 @@ impl AdminStatement for UndropDatabase {
             SqlError::DUPLICATE_DATABASE => error.hint("Choose another name with AS."),
             _ => error,
         })?;
-        if map.is_dropped_copy(database) {
-            let warning = SqlError::warning(
-                "this was a copy of the other region's database, and may lack its last commits and settings",
-            );
-            session
-                .send_notice(
-                    warning.hint("If SHOW DROPPED lists the database in that region, UNDROP there has all."),
-                )
-                .await;
+        if let Some(end) = map.copy_end(database).filter(|_| map.is_dropped_copy(database)) {
+            session.send_notice(notice_of_copy(end)).await;
         }
         wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
         crate::unlogged::warn_after_undrop(session, database).await;
@@ -195,7 +226,11 @@ impl AdminStatement for PurgeDatabase {
                 .await;
         }
         if kept.is_ok() || archives.is_empty() {
-            session.propose(Command::Tenant(TenantCommand::Purge(kept?))).await?;
+            let purged = kept?;
+            session.propose(Command::Tenant(TenantCommand::Purge(purged.clone()))).await?;
+            for kept in purged.iter().filter_map(|id| map.tenants.dropped.get(id)) {
+                warn_of_short_copy(session, &map, &kept.record).await;
+            }
         }
         backups::warn_of_unstored(session, unstored).await;
         Ok(StatementResult::Done("PURGE DATABASE"))

@@ -15,7 +15,7 @@ use quorate_fleet::SpecialNeeds;
 use quorate_geo::{ForcedDatabase, GeoRow};
 use quorate_model::regions::servers::{GeoServer, IS_DRILL, OFF};
 use quorate_model::settings::GEO;
-use quorate_model::tenants::{IS_NEW, SERVER_DATABASE, TEMPLATE};
+use quorate_model::tenants::{HAS_SERVER_LAYOUT, TEMPLATE};
 use quorate_model::{
     Command, CommandError, DatabaseName, Facts, PartitionMap, Server, SettingOwner, SqlError, TravelPath,
     lookup, objective,
@@ -425,10 +425,9 @@ impl AdminStatement for DrillDatabase {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let source = lookup::database(&map, &self.source)?;
-        if source.name == SERVER_DATABASE {
-            return Err(SqlError::wrong_state(format!("{} cannot be copied", self.source))
-                .hint("Drill another database."));
-        } else if map.database_named(&self.source.server, &self.name).is_some() {
+        let has_server_layout = map.is_server_database(source);
+        map.require(has_server_layout.then_some(quorate_model::Feature::Invariants), "a drill of postgres")?;
+        if map.database_named(&self.source.server, &self.name).is_some() {
             let taken = CommandError::AlreadyExists(format!("database \"{}\"", self.name));
             return Err(SqlError::from(taken).hint("Drop the earlier drill, or give another name with AS."));
         }
@@ -440,13 +439,14 @@ impl AdminStatement for DrillDatabase {
         };
         let placed = session.layout(&map).await.place_database(&name, &Facts::new(), &special)?;
         let mut facts = placed.facts;
-        facts.extend(TravelPath::Drill.carried(map.database_facts.get(&source.id)));
+        facts.extend(has_server_layout.then(|| HAS_SERVER_LAYOUT.entry(true)));
         facts.extend(objective::as_facts(&[(GEO.name.to_owned(), OFF.to_owned())].into()));
         let no_backups = (
             quorate_model::settings::ARCHIVE.name.to_owned(),
             quorate_model::backups::settings::NONE.to_owned(),
         );
-        facts.extend([TEMPLATE.entry(source.id), IS_DRILL.entry(true), IS_NEW.entry(true), no_backups]);
+        facts.extend([TEMPLATE.entry(source.id), IS_DRILL.entry(true), no_backups]);
+        let facts = map.opening_facts(TravelPath::Drill, map.database_facts.get(&source.id), facts);
         let (DatabaseName { server, database }, now_ms) = (name.clone(), session.context.now_ms());
         let applied = session
             .propose(Command::CreateDatabaseWithFacts {

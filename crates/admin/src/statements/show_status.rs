@@ -11,7 +11,9 @@ use crate::problems::{Problem, ProblemKind, ProblemSeverity, ProblemSubject};
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, text};
 use crate::statement::StatementContext;
-use crate::survey::{ClusterSurvey, of_geo, of_missing_backups, of_violation};
+use crate::survey::{
+    ClusterSurvey, of_dropped_archives, of_geo, of_missing_backups, of_short_copies, of_violation,
+};
 use crate::verdicts::{fault_by_heartbeats, fault_problem, is_out_of_sight, merge_verdicts, present_fault};
 use quorate_fleet::Layout;
 use quorate_model::{NodeFault, NodeId, PartitionMap, SettingOwner, SqlError};
@@ -227,6 +229,13 @@ async fn show_status(session: &StatementContext) -> Result<Vec<ResultRow>, SqlEr
     rows.extend(of_audit.into_iter().chain(of_tasks).map(StatusRow::from));
     rows.extend(crate::jobs::problems(&map).map(StatusRow::from));
     rows.extend(of_regions);
+    let now_ms = session.context.now_ms();
+    rows.extend(
+        of_dropped_archives(&map, now_ms)
+            .into_iter()
+            .chain(of_short_copies(&map, now_ms))
+            .map(StatusRow::from),
+    );
     if !has_majority {
         rows.iter_mut().for_each(|row| row.problem.note_missing_majority());
     }

@@ -36,6 +36,16 @@ pub async fn find(
     notices: &mut Vec<SqlError>,
 ) -> Result<FoundSource, SqlError> {
     replaced_by(map, request)?;
+    find_source(backups, map, request, notices).await
+}
+
+/// Like [`find`], whatever has the name of the result.
+pub async fn find_source(
+    backups: &Backups,
+    map: &PartitionMap,
+    request: &RestoreRequest,
+    notices: &mut Vec<SqlError>,
+) -> Result<FoundSource, SqlError> {
     let target = request.point.target(unix_ms());
     if let RestoreOrigin::Foreign(foreign) = &request.origin {
         let restore =

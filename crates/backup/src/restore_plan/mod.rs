@@ -8,7 +8,7 @@ mod restored_from;
 mod stored;
 
 pub use crate::sources::ForeignArchive;
-pub use finding::{find, wait_until_finished};
+pub use finding::{find, find_source, wait_until_finished};
 pub use preparing::{ClusterState, FoundSource, prepare};
 pub use records::{is_dropped, no_archive, of_database, of_dropped};
 pub use request::{FORMS, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, at_ms, shown};

@@ -9,10 +9,10 @@ use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
 use quorate_model::settings::SettingGroup;
-use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
+use quorate_model::tenants::{BY_TENANT, SERVER_DATABASE};
 use quorate_model::{
     BackupCommand, Command, CommandError, Database, Facts, NodeId, PartitionMap, ReplicaReport, SqlError,
-    lookup, postgres,
+    TravelPath, lookup, postgres,
 };
 
 pub struct FoundSource {
@@ -131,7 +131,8 @@ fn prepare_from(
     let source_name = format!("{}.{}", about.server.name, about.name);
     let origin =
         RestoredFrom { database: &source_name, folder: &found.source.place.folder, as_of: &as_of }.encode();
-    facts.extend([IS_NEW.entry(true), (RESTORED_FROM.to_owned(), origin)]);
+    let mut facts =
+        map.opening_facts(TravelPath::Restore, Some(&facts), [(RESTORED_FROM.to_owned(), origin)].into());
     let placement = place(cluster, request, source, &mut facts, notices)?;
     let only_if_lost = request.goal == RestoreGoal::Recovery;
     let by = format!("operator {operator}, by a restore");

@@ -2,9 +2,7 @@
 
 use crate::facts::{MAX_FACTS_BYTES, WANTED_COPIES};
 use crate::map::MAX_REPLICAS;
-use crate::parameters::ROLLED_BACK;
-use crate::release::ReplayedFeature;
-use crate::{CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap, TravelPath};
+use crate::{CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap};
 
 impl PartitionMap {
     pub(super) fn set_node_facts(
@@ -27,15 +25,6 @@ impl PartitionMap {
         self.database(id)?;
         self.database_facts.insert(id, merged(self.database_facts.get(&id), facts)?);
         Ok(CommandResult::Done)
-    }
-
-    /// Like [`TravelPath::carried`], but without rollbacks while a node runs release 0.9, which leaves them behind.
-    pub(super) fn carried_by_all_nodes(&self, path: TravelPath, facts: Option<&Facts>) -> Facts {
-        let mut carried = path.carried(facts);
-        carried.retain(|name, _| {
-            !name.starts_with(ROLLED_BACK) || self.supports_replayed(ReplayedFeature::Invariants)
-        });
-        carried
     }
 
     pub(super) fn set_cluster_settings(&mut self, settings: Facts) -> Result<CommandResult, CommandError> {

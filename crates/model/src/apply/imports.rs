@@ -5,7 +5,6 @@ use crate::imports::{
     CUTOVER, CutoverStep, FROZEN_TERM, FROZEN_UNTIL, IMPORT_LIKE, IMPORT_SOURCE, IMPORT_STATE, logical_fact,
 };
 use crate::slots::{SLOT_NAMES, is_of_import};
-use crate::tenants::IS_NEW;
 use crate::{CommandError, CommandResult, Database, DatabaseId, Facts, PartitionMap, TravelPath};
 
 type Applied = Result<CommandResult, CommandError>;
@@ -83,13 +82,11 @@ impl PartitionMap {
     /// As after a restore in place, so that it is undone in the same way.
     fn replace_original(&mut self, id: DatabaseId, by: String, now_ms: u64) -> Applied {
         let Database { id: former, options, .. } = *self.original_of(id)?;
-        let carried =
-            |database| self.carried_by_all_nodes(TravelPath::Upgrade, self.database_facts.get(&database));
-        let mut facts = carried(id);
-        facts.values_mut().for_each(String::clear);
-        facts.extend(carried(former));
-        // Logins wait until the instance has the name.
-        facts.extend([REPLACED.entry(former), IS_NEW.entry(true)]);
+        // What the original has not set is reset.
+        let mut own = self.carried_by_all_nodes(TravelPath::Upgrade, self.database_facts.get(&id));
+        own.values_mut().for_each(String::clear);
+        own.extend([REPLACED.entry(former)]);
+        let facts = self.opening_facts(TravelPath::Upgrade, self.database_facts.get(&former), own);
         // Should the original come back, it drops the upgrade's slot with that.
         let logical = self.database_fact(id, &logical_fact()).unwrap_or_default().to_owned();
         // No other import follows it at a cutover, and the upgrade's slot has no consumer to be told.

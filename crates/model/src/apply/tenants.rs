@@ -7,10 +7,11 @@ use crate::objective::FACT_PREFIX;
 use crate::release::ReplayedFeature;
 use crate::settings::GEO;
 use crate::tenants::{
-    BY_TENANT, DroppedDatabase, IS_NEW, MAX_DROPPED, MAX_DROPPED_OF_SERVER, SERVER_DATABASE, TenantCommand,
+    BY_TENANT, DroppedDatabase, HAS_SERVER_LAYOUT, MAX_DROPPED, MAX_DROPPED_OF_SERVER, SERVER_DATABASE,
+    TenantCommand,
 };
 use crate::{
-    CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, PartitionMap, Phase,
+    CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Facts, NodeId, PartitionMap, Phase,
     TravelPath,
 };
 
@@ -43,7 +44,7 @@ impl PartitionMap {
             TenantCommand::Purge(databases) => self.tenants.dropped.retain(|id, _| !databases.contains(id)),
             TenantCommand::Rename { database, name } => {
                 let record = self.idle_database(database)?;
-                self.check_new_name(record, &name)?;
+                self.check_new_name(record, &name, false)?;
                 self.check_free_in_other_region(record.server, &name)?;
                 if record.is_read_only() {
                     return Err(CommandError::WrongPhase(format!(
@@ -93,13 +94,15 @@ impl PartitionMap {
         Err(CommandError::LimitReached(format!("server \"{server}\" may have {limit} databases")))
     }
 
-    fn check_new_name(&self, database: &Database, name: &str) -> Result<(), CommandError> {
+    fn check_new_name(&self, database: &Database, name: &str, is_undrop: bool) -> Result<(), CommandError> {
         if !self.databases.called(name, Some(database.server)).is_empty() {
             return Err(CommandError::database_exists(name));
         }
         match database.name == SERVER_DATABASE {
             true if name == SERVER_DATABASE => Ok(()),
-            // Its instances are laid out for that name.
+            true if is_undrop && self.supports_replayed(ReplayedFeature::Invariants) => {
+                check_database_name(name)
+            }
             true => Err(CommandError::InvalidName(format!("database \"{SERVER_DATABASE}\" keeps its name"))),
             false => check_database_name(name),
         }
@@ -112,7 +115,7 @@ impl PartitionMap {
             return Ok(applied);
         };
         let (id, server) = (record.id, record.server);
-        let facts = self.database_facts.get(&id).cloned().unwrap_or_default();
+        let facts = self.facts_at_drop(&record);
         let record = Database { operation: None, ..record };
         let kept = DroppedDatabase { record, facts, at_ms: now_ms, by, number: self.last_id };
         self.tenants.dropped.insert(id, kept.into());
@@ -141,7 +144,9 @@ impl PartitionMap {
         if let Some(most) = self.reached_limit() {
             return Err(CommandError::LimitReached(format!("this cluster holds at most {most} databases")));
         }
-        self.check_new_name(&kept.record, &name)?;
+        self.check_new_name(&kept.record, &name, true)?;
+        let was_server_database = kept.record.name == SERVER_DATABASE && name != SERVER_DATABASE;
+        let own = Facts::from_iter(was_server_database.then(|| HAS_SERVER_LAYOUT.entry(true)));
         let mut record = Database { name, version: kept.record.version + 1, ..kept.record.clone() };
         if record.is_following() {
             let all = crate::Configuration::of_any(record.copies());
@@ -152,8 +157,7 @@ impl PartitionMap {
         }
         record.change(DatabaseChange::Elect { coordinator })?;
         self.databases.insert(id, record);
-        let mut facts = TravelPath::Undrop.carried(Some(&kept.facts));
-        facts.extend([IS_NEW.entry(true)]);
+        let mut facts = self.opening_facts(TravelPath::Undrop, Some(&kept.facts), own);
         // The follower turned `geo` off when it set its copy aside. At the owner, the database gets copies again.
         let is_owner = self.geo(kept.record.server).is_some_and(|geo| !geo.follows());
         let had_copies = kept.record.is_following() && !kept.is_surplus();
@@ -224,6 +228,25 @@ mod tests {
         assert_eq!((&after.current, after.primary()), (&before.current, None));
         assert!(map.database_fact(id, "kept").is_some() && map.is_password_due(id));
         assert!(map.tenants.dropped.is_empty());
+    }
+
+    #[test]
+    fn a_dropped_postgres_returns_under_another_name_with_its_layout() {
+        let mut map = cluster();
+        let database = create(&mut map, "postgres").unwrap();
+        assert!(map.apply_tenant(TenantCommand::Rename { database, name: "other".into() }).is_err());
+        let begun = map.set_aside("s", "postgres", 0, "a".into()).unwrap();
+        end(&mut map, begun);
+
+        for version in ["0.9.0", "0.10.0"] {
+            assert!(map.apply_tenant(undrop(database, "before")).is_err());
+            for node in [1, 2].map(NodeId) {
+                let record = NodeRecord { version: version.into(), ..NodeRecord::sample(node) };
+                map.apply(Command::RegisterNode(record)).unwrap();
+            }
+        }
+        map.apply_tenant(undrop(database, "before")).unwrap();
+        assert!(map.is_server_database(map.database_named("s", "before").unwrap()));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 pub mod settings;
 
 use crate::facts::FactKey;
-use crate::facts::travel::with_rule;
+use crate::facts::travel::{with_rule, with_server_rule};
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
     Database, DatabaseId, DatabaseOptions, Facts, Lsn, NodeId, ReplicaId, Server, ServerId, TlsRule,
@@ -38,6 +38,8 @@ pub const MAX_NOTED_GAPS: usize = 8;
 pub const RESTORED_FROM: &str = with_rule("restore.from");
 /// A database fact: the number of the database whose place it has taken.
 pub const REPLACED: FactKey<DatabaseId> = FactKey::for_database("restore.replaced");
+/// A database fact: its restore has created its server, which has yet to get its settings.
+pub const SERVER_SETTINGS_DUE: FactKey<bool> = FactKey::for_database("restore.server_due");
 
 /// Empty until all nodes run release 0.8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,7 +211,7 @@ pub struct FormerServer {
 }
 
 /// Among a restored server's settings: its origin, and the version of the roles that it began with.
-const SERVER_ORIGIN: &str = "restored_from";
+const SERVER_ORIGIN: &str = with_server_rule("restored_from");
 
 impl FormerServer {
     pub(crate) fn facts(&self) -> Facts {

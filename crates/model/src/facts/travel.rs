@@ -1,4 +1,4 @@
-//! Which of a database's facts go along when its data gets another record, place or region.
+//! Which facts and settings go along when a database or a server gets another record, place or region.
 //!
 //! `apply` reads the columns for an undrop, an upgrade and a region. Changing one changes how old log entries replay.
 
@@ -17,8 +17,19 @@ pub enum TravelPath {
     Region,
 }
 
-/// A name, or a prefix and `*`, with a value for each [`TravelPath`]. The first rule that matches counts.
-type Rule = (&'static str, [bool; 6]);
+/// A way in which a server comes to be made again. Its admin login and roles always go along, because its data needs them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerTravelPath {
+    /// `RESTORE SERVER` and `RESTORE CLUSTER`, and the restore of a database whose server this cluster has dropped.
+    Restore,
+    /// The restore of one database of another cluster, whose tiers and store may mean nothing here.
+    ForeignDatabase,
+    /// From the owner to the other region.
+    Region,
+}
+
+/// A name, or a prefix and `*`, with a value for each path. The first rule that matches counts.
+type Rule<const PATHS: usize = 6> = (&'static str, [bool; PATHS]);
 
 const Y: bool = true;
 const N: bool = false;
@@ -46,6 +57,7 @@ const OTHERS: &[Rule] = &[
     ("tenant.created",        [Y, N, N, Y, Y, Y]),
     ("tenant.operators_name", [N, N, N, Y, Y, Y]),
     ("geo.surplus",           [N, N, N, N, N, N]),
+    ("end.*",                 [N, N, N, N, N, N]),
     ("tenant.helpers",         COPIED),
     ("tenant.import_source",   COPIED),
     ("tenant.listed",          COPIED),
@@ -65,6 +77,7 @@ const OTHERS: &[Rule] = &[
     ("overwritten.*",          STAYS),
     ("restore.from",           STAYS),
     ("restore.replaced",       STAYS),
+    ("restore.server_due",     STAYS),
     ("scrub_request",          STAYS),
     ("scrubbed",               STAYS),
     ("sleep.*",                STAYS),
@@ -75,6 +88,60 @@ const OTHERS: &[Rule] = &[
     ("tenant.template",        STAYS),
     ("wanted_copies",          STAYS),
 ];
+
+/// A server's settings and facts. Columns: restore, a database of another cluster, region.
+#[rustfmt::skip]
+const OF_SERVER: &[Rule<3>] = &[
+    ("allow",                     [Y, Y, Y]),
+    ("client_auth",               [Y, Y, Y]),
+    ("client_ca",                 [Y, Y, Y]),
+    ("extensions",                [Y, Y, Y]),
+    ("max_databases",             [Y, Y, Y]),
+    ("tls",                       [Y, Y, Y]),
+    // Each region has its own backups.
+    ("archive*",                  [Y, N, N]),
+    // A suspension was for the lost cluster's maintenance.
+    ("failover",                  [N, N, Y]),
+    // A restored server is another one than that which the other region follows.
+    ("geo",                       [N, N, N]),
+    ("restored_from",             [N, N, N]),
+    ("active_statements",         [Y, N, Y]),
+    ("budget_*",                  [Y, N, Y]),
+    ("copy_rate",                 [Y, N, Y]),
+    ("cpu",                       [Y, N, Y]),
+    ("cpu_max",                   [Y, N, Y]),
+    ("log_rate",                  [Y, N, Y]),
+    ("logins_per_second",         [Y, N, Y]),
+    ("max_connections",           [Y, N, Y]),
+    ("max_locks_per_transaction", [Y, N, Y]),
+    ("max_prepared_transactions", [Y, N, Y]),
+    ("max_wal_senders",           [Y, N, Y]),
+    ("max_worker_processes",      [Y, N, Y]),
+    ("memory",                    [Y, N, Y]),
+    ("missed_notifications",      [Y, N, Y]),
+    ("output_rate",               [Y, N, Y]),
+    ("pg.*",                      [Y, N, Y]),
+    ("recovery_time",             [Y, N, Y]),
+    ("scrub_interval",            [Y, N, Y]),
+    ("session_memory",            [Y, N, Y]),
+    ("sessions",                  [Y, N, Y]),
+    ("sleep_after",               [Y, N, Y]),
+    ("slot_retention",            [Y, N, Y]),
+    ("storage",                   [Y, N, Y]),
+    ("temp_files",                [Y, N, Y]),
+    ("tier",                      [Y, N, Y]),
+    ("transaction_*",             [Y, N, Y]),
+    ("unit*",                     [Y, N, Y]),
+];
+
+/// Like [`with_rule`], for a server's setting or fact.
+pub const fn with_server_rule(name: &'static str) -> &'static str {
+    assert!(
+        find(OF_SERVER, name).is_some(),
+        "a server's setting or fact needs a rule in crates/model/src/facts/travel.rs"
+    );
+    name
+}
 
 /// For the name, or the prefix, of a database's fact. As the value of a constant, it does not compile without a rule.
 pub const fn with_rule(name: &'static str) -> &'static str {
@@ -97,13 +164,29 @@ impl TravelPath {
         find(SETTINGS, name).or(find(OTHERS, name)).unwrap_or(unknown)[self as usize]
     }
 
+    /// For an archive or a manifest. A database that opens gets [`crate::PartitionMap::opening_facts`].
     pub fn carried(self, facts: Option<&Facts>) -> Facts {
-        let carried = facts.into_iter().flatten().filter(|(name, _)| self.carries(name));
-        carried.map(|(name, value)| (name.clone(), value.clone())).collect()
+        filtered(facts, |name| self.carries(name))
     }
 }
 
-const fn find(mut rules: &[Rule], name: &str) -> Option<[bool; 6]> {
+impl ServerTravelPath {
+    pub fn carries(self, name: &str) -> bool {
+        // A setting of a later release must survive a switch to this region and back.
+        find(OF_SERVER, name).unwrap_or([N, N, Y])[self as usize]
+    }
+
+    pub fn carried(self, facts: Option<&Facts>) -> Facts {
+        filtered(facts, |name| self.carries(name))
+    }
+}
+
+fn filtered(facts: Option<&Facts>, is_kept: impl Fn(&str) -> bool) -> Facts {
+    let kept = facts.into_iter().flatten().filter(|(name, _)| is_kept(name));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+const fn find<const PATHS: usize>(mut rules: &[Rule<PATHS>], name: &str) -> Option<[bool; PATHS]> {
     while let [(pattern, paths), rest @ ..] = rules {
         if is_match(pattern.as_bytes(), name.as_bytes()) {
             return Some(*paths);
@@ -137,6 +220,12 @@ mod tests {
     }
 
     #[test]
+    #[should_panic(expected = "needs a rule")]
+    fn a_servers_setting_without_a_rule_is_refused() {
+        with_server_rule("max_sessions");
+    }
+
+    #[test]
     fn the_settings_of_backups_have_a_rule() {
         assert!(ArchiveSetting::ALL.iter().all(|setting| is_setting(setting.name())));
     }
@@ -144,8 +233,9 @@ mod tests {
     #[test]
     fn stored_log_entries_carry_the_same_facts_as_in_release_0_9() {
         let known = SETTINGS.iter().chain(OTHERS).map(|(pattern, _)| pattern.trim_end_matches('*'));
-        // `apply` leaves rollbacks out until all nodes run 0.10.
-        for name in known.filter(|name| *name != "rolled_back.").chain(["tenant.later", "later"]) {
+        // Until all nodes run 0.10, `apply` leaves rollbacks out, and no ends are recorded.
+        let known = known.filter(|name| !["rolled_back.", "end."].contains(name));
+        for name in known.chain(["tenant.later", "later"]) {
             let has_prefix =
                 ["postgres.", "tenant.", "objective."].iter().any(|prefix| name.starts_with(prefix));
             let was_copied = has_prefix && !["tenant.new", "tenant.template"].contains(&name);

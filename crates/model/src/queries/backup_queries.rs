@@ -1,7 +1,7 @@
 //! What a map says of archives and restores.
 
 use crate::backups::settings::{ArchivePolicy, ArchiveSetting, NONE};
-use crate::tenants::SERVER_DATABASE;
+use crate::tenants::{HAS_SERVER_LAYOUT, SERVER_DATABASE};
 use crate::{Database, DatabaseId, Facts, PartitionMap, ServerId};
 
 impl PartitionMap {
@@ -48,7 +48,7 @@ impl PartitionMap {
 
     /// Whether its instances are laid out for [`SERVER_DATABASE`].
     pub fn is_server_database(&self, database: &Database) -> bool {
-        self.lasting_name(database) == SERVER_DATABASE
+        self.lasting_name(database) == SERVER_DATABASE || self.has_flag(database.id, &HAS_SERVER_LAYOUT)
     }
 
     /// Why a restored database must not take the place that it was meant for.

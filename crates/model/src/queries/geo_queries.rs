@@ -1,6 +1,6 @@
 //! What the map tells of the servers and databases that two regions hold.
 
-use crate::facts::travel::TravelPath;
+use crate::facts::travel::{ServerTravelPath, TravelPath};
 use crate::regions::news::{DatabaseManifest, ServerManifest, ServerNews};
 use crate::regions::servers::{GeoServer, HandoverEnd, HandoverEnds, IS_DRILL, OFF, ORIGIN, WHOLE_UNTIL};
 use crate::tenants::SERVER_DATABASE;
@@ -80,9 +80,15 @@ impl PartitionMap {
             databases.entry(database.server).or_default().push(database);
         }
         let of = |(server, geo): (&Server, &GeoServer)| {
-            self.server_news(server, geo, databases.get(&server.id).map_or(&[], Vec::as_slice))
+            (server.id, self.server_news(server, geo, databases.get(&server.id).map_or(&[], Vec::as_slice)))
         };
-        self.geo_servers().filter(|(_, geo)| geo.region == region).map(of).collect()
+        let mut all = BTreeMap::from_iter(self.geo_servers().filter(|(_, geo)| geo.region == region).map(of));
+        for kept in self.tenants.dropped.values() {
+            if let Some(news) = all.get_mut(&kept.record.server) {
+                kept.tell_end(news);
+            }
+        }
+        all.into_values().collect()
     }
 
     pub fn server_news(&self, server: &Server, geo: &GeoServer, databases: &[&Database]) -> ServerNews {
@@ -103,7 +109,7 @@ impl PartitionMap {
             client_ca: server.client_ca.clone(),
             tls: self.access.tls.get(&server.id).copied(),
             max_databases: self.tenants.max_databases.get(&server.id).copied(),
-            settings: self.objectives.servers.get(&server.id).cloned().unwrap_or_default(),
+            settings: ServerTravelPath::Region.carried(self.objectives.servers.get(&server.id)),
             roles: self.tenants.roles.get(&server.id).map(|roles| (**roles).clone()).unwrap_or_default(),
             databases: copied
                 .iter()
@@ -120,6 +126,8 @@ impl PartitionMap {
             uncopied: uncopied.iter().map(|database| (database.name.clone(), is_shared(database))).collect(),
             whole_until: copied.iter().filter_map(whole).collect(),
             violations: self.violations_to_report(server, databases),
+            commit_ends: BTreeMap::new(),
+            copy_ends: BTreeMap::new(),
             digest: 0,
             manifest: (!geo.follows() && !geo.is_ending).then(manifest),
         }

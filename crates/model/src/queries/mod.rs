@@ -3,6 +3,7 @@
 mod access_rules;
 mod backup_queries;
 pub mod capacity;
+pub mod copy_ends;
 pub mod damage;
 mod features;
 mod geo_queries;
@@ -10,6 +11,7 @@ pub mod imports;
 mod job_queries;
 pub mod lookup;
 pub mod needs;
+mod opening;
 pub mod parameters;
 pub mod postgres;
 mod progress;

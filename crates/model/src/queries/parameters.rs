@@ -3,7 +3,7 @@
 //! A parameter is stored like a setting, under `pg.NAME`, and inherited like one. A value with which a replica did not
 //! start stays stored, and the database's fact `rolled_back.NAME` keeps it from being used.
 
-use crate::facts::travel::with_rule;
+use crate::facts::travel::{with_rule, with_server_rule};
 use crate::objective::FACT_PREFIX;
 use crate::release::ReplayedFeature;
 use crate::settings::{EXTENSIONS, MEMORY};
@@ -17,7 +17,7 @@ pub type Parameters = BTreeMap<String, String>;
 /// `None` is the default.
 pub type ParameterChanges = BTreeMap<String, Option<String>>;
 
-const PREFIX: &str = "pg.";
+pub const PREFIX: &str = with_server_rule("pg.");
 pub(crate) const ROLLED_BACK: &str = with_rule("rolled_back.");
 /// Begins a stored value, because an empty fact is none.
 const VALUE_MARK: char = '=';

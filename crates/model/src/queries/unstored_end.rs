@@ -44,7 +44,7 @@ impl PartitionMap {
         is_incomplete.then_some("the archive has ended, and may lack the last commits before that")
     }
 
-    /// Whether a dropped database is only a copy of the other region's, and so may lack its last commits.
+    /// Whether a dropped database is only a copy of the other region's. See [`Self::copy_end`].
     pub fn is_dropped_copy(&self, id: DatabaseId) -> bool {
         self.tenants.dropped.get(&id).is_some_and(|kept| kept.record.is_following())
     }

@@ -5,8 +5,8 @@ use super::servers::{HandoverEnds, UncopiedNames};
 use crate::access::{FormerPassword, Verifier};
 use crate::roles::ServerRoles;
 use crate::{
-    AllowList, ClientAuth, Configuration, DatabaseId, DatabaseOptions, Extensible, Facts, NodeId, ServerId,
-    TlsRule,
+    AllowList, ClientAuth, Configuration, DatabaseId, DatabaseOptions, Extensible, Facts, Lsn, NodeId,
+    ServerId, TlsRule,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +33,10 @@ pub struct ServerNews {
     pub violations: Vec<String>,
     /// From the last forced failover, by database.
     pub whole_until: BTreeMap<String, u64>,
+    /// Where the commits of the sender's dropped databases end. Since 0.10, like the next.
+    pub commit_ends: BTreeMap<String, Lsn>,
+    /// Where the sender's dropped copies end.
+    pub copy_ends: BTreeMap<String, Lsn>,
     pub digest: u64,
     /// From the owner, unless the follower has it.
     pub manifest: Option<ServerManifest>,
@@ -83,6 +87,9 @@ pub struct HeardNews {
     pub placements: BTreeMap<String, Result<Vec<NodeId>, String>>,
     /// For each offered database the replicas that have all its WAL.
     pub holders: BTreeMap<String, Configuration>,
+    /// For each database that the owner no longer has, how far its copies are. Since 0.10.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub copy_ends: BTreeMap<String, Lsn>,
     pub coordinator: NodeId,
     pub now_ms: u64,
 }
@@ -129,5 +136,12 @@ pub enum GeoCommand {
     /// The map had no majority for a while.
     AfterOutage {
         now_ms: u64,
+    },
+    /// From the primary of a dropped database, once it can acknowledge no commit. Since 0.10.
+    RecordEnd {
+        database: DatabaseId,
+        /// See [`crate::tenants::DroppedDatabase::number`].
+        drop: u64,
+        end: Lsn,
     },
 }

@@ -5,6 +5,7 @@ use super::SettingGroup::*;
 use super::SettingKind::*;
 use super::SettingScope::{self, *};
 use super::Unit::{Bytes, BytesPerSecond, Cores, Count, Milliseconds};
+use crate::facts::travel::with_server_rule;
 use crate::{Feature, OperatorRole};
 
 const MB: u64 = 1 << 20;
@@ -37,7 +38,18 @@ macro_rules! settings {
         };)*
 
         pub const ALL: &[Setting] = &[$($constant),*];
+
+        $(const _: () = require_travel_rule($name, $scopes);)*
     };
+}
+
+const fn require_travel_rule(name: &'static str, mut scopes: &[SettingScope]) {
+    while let [scope, rest @ ..] = scopes {
+        if matches!(scope, Server) {
+            with_server_rule(name);
+        }
+        scopes = rest;
+    }
 }
 
 settings! {

@@ -31,6 +31,8 @@ pub const MAX_DROPPED: usize = 10_000;
 
 /// A database fact: it has yet to get its server's roles.
 pub const IS_NEW: FactKey<bool> = FactKey::for_database("tenant.new");
+/// A database fact: its data began as a [`SERVER_DATABASE`], so its instances are laid out for one under any name.
+pub const HAS_SERVER_LAYOUT: FactKey<bool> = FactKey::for_database("postgres.server_layout");
 /// A database fact: its admin login's password has been read. What the first reading finds in a database of release 0.6
 /// was meant for that database alone, and the applications of the others do not know it.
 pub const HAS_KNOWN_PASSWORD: FactKey<bool> = FactKey::for_database("tenant.password_known");

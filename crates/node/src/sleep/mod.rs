@@ -242,6 +242,7 @@ impl Sleeper {
         if self.geo.is_catching_up(id, end) {
             return Err("its copies in the other region, which are catching up".to_owned());
         }
+        self.geo.record_copies_end(database).await;
         if archive.is_some()
             && let Some(command) = self.map.last_known().record_archive_before_sleep(id, end, can_archive)
         {

@@ -16,7 +16,9 @@ const MAX_PASSWORD_BYTES: usize = 512;
 
 /// A restore may end between a change and its sync. That change is old, and must not become the server's again.
 pub fn is_just_restored(map: &PartitionMap, database: DatabaseId) -> bool {
-    map.has_flag(database, &IS_NEW) && map.database_fact(database, RESTORED_FROM).is_some()
+    map.has_flag(database, &IS_NEW)
+        && !map.is_just_taken_over(database)
+        && map.database_fact(database, RESTORED_FROM).is_some()
 }
 
 /// Takes out what a role can make large by itself. It could otherwise fill its server's room, and no lock-out would get

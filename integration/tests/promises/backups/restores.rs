@@ -7,8 +7,10 @@ use quorate_integration::admin::AdminRow;
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
+use quorate_integration::regions::has;
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, nemesis, wait, with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, failpoints, nemesis, wait,
+    with_cluster,
 };
 
 #[test]
@@ -36,6 +38,43 @@ fn every_kind_of_restore_reaches_its_point() {
 #[ignore = "make soak"]
 fn soak_every_kind_of_restore_follows_restores_in_place() {
     restore_in_every_way(true);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_repeated_restore_gives_the_server_that_it_created_its_settings() {
+    with_cluster(
+        ClusterOptions { archive: true, failpoints: true, ..ClusterOptions::default() },
+        async |cluster| {
+            const RESTORE: &str = "RESTORE DROPPED DATABASE shop.orders KEY 'again'";
+            let victim = cluster.nodes()[3].clone();
+            let admin = AdminClient::open(&cluster.nodes()[..1]).await?;
+            let has_budget = async || {
+                let settings = admin.rows("SHOW UNIT OF shop").await?;
+                anyhow::Ok(
+                    settings.iter().any(|row| has(row, &[("property", "budget_sessions"), ("value", "70")])),
+                )
+            };
+            admin.rows("CREATE SERVER shop ADMIN keeper PASSWORD 'secret'").await?;
+            admin.rows("ALTER SERVER shop SET BUDGET (sessions = 70)").await?;
+            admin.run_operation("CREATE DATABASE shop.orders", OPERATION_LIMIT).await?;
+            backups::wait_state(&admin, "shop.orders", "ok").await?;
+            admin.run_operation("DROP DATABASE shop.orders", OPERATION_LIMIT).await?;
+            admin.rows_within("DROP SERVER shop", OPERATION_LIMIT).await?;
+
+            failpoints::arm(&victim, "restore::after_server").await?;
+            ensure!(AdminClient::open([&victim]).await?.rows(RESTORE).await.is_err());
+            failpoints::wait_dead(cluster, &victim, "restore::after_server").await?;
+            cluster.start_node(&victim.name).await?;
+            admin.run_operation(RESTORE, OPERATION_LIMIT).await?;
+            ensure!(has_budget().await?, "the server lacks its budget");
+
+            admin.rows("ALTER SERVER shop RESET BUDGET").await?;
+            admin.rows(RESTORE).await?;
+            ensure!(!has_budget().await?, "a later repetition has set the budget again");
+            Ok(())
+        },
+    );
 }
 
 fn restore_in_every_way(repeats_quick_steps: bool) {

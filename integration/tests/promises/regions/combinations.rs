@@ -159,10 +159,66 @@ fn a_forced_failover_opens_the_owners_data_with_its_names_and_passwords() {
         ensure!(testers.as_deref() == Some("0"), "the drill's role has spread");
 
         west.rows_within("UNDROP DATABASE demo.notes", SETTLE_LIMIT).await?;
-        expect_notices(&west, &["may lack its last commits"])?;
+        expect_notices(&west, &["a copy of the other region's database"])?;
         let geo = west.until_row("SHOW GEO", &[("database", "notes")], SETTLE_LIMIT).await?;
         ensure!(geo.text("state")? != "off", "{geo:?}");
         Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn drop_purge_undrop_and_status_tell_which_copies_lack_commits() {
+    const DATABASES: [&str; 4] = ["whole", "short", "whole_sleeper", "short_sleeper"];
+    with_regions(ClusterOptions::default(), async |regions| {
+        let east = regions.admin(East).await?;
+        let west = regions.admin(West).await?;
+        let in_east = through(regions, East, "app");
+        let run =
+            async |database: &str, sql: &str| in_east.with_database(database).session().await?.run(sql).await;
+        let warns = async |admin: &AdminClient, statement: String| {
+            admin.session.take_notices();
+            admin.rows_within(&statement, SETTLE_LIMIT).await?;
+            anyhow::Ok(expect_notices(admin, &["may lack its last commits"]).is_ok())
+        };
+        for database in DATABASES {
+            east.run_operation(&format!("CREATE DATABASE demo.{database}"), SETTLE_LIMIT).await?;
+            run(database, "CREATE TABLE t AS SELECT 1 AS i").await?;
+        }
+        regions.copy_demo().await?;
+        for database in DATABASES {
+            regions.until_copied(East, database).await?;
+        }
+        east.run_operation("DROP DATABASE demo.whole", SETTLE_LIMIT).await?;
+        east.rows_within("SLEEP DATABASE demo.whole_sleeper", SETTLE_LIMIT).await?;
+
+        regions.set_cut(true).await?;
+        for database in ["short", "short_sleeper"] {
+            run(database, "INSERT INTO t VALUES (2)").await?;
+        }
+        east.run_operation("DROP DATABASE demo.short", SETTLE_LIMIT).await?;
+        east.rows_within("SLEEP DATABASE demo.short_sleeper", SETTLE_LIMIT).await?;
+        let short = |detail| [("code", "geo_copy_short"), ("detail", detail)];
+        east.until_row("SHOW STATUS", &short("short_sleeper (asleep)"), SETTLE_LIMIT).await?;
+        for database in ["whole_sleeper", "short_sleeper"] {
+            let has_warned = warns(&east, format!("DROP DATABASE demo.{database}")).await?;
+            ensure!(has_warned == database.starts_with("short"), "the drop of {database}");
+        }
+        regions.set_cut(false).await?;
+        west.until_row("SHOW DROPPED", &[("database", "short_sleeper")], SETTLE_LIMIT).await?;
+        east.until_row("SHOW STATUS", &short("of short (dropped"), SETTLE_LIMIT).await?;
+
+        for database in DATABASES {
+            let is_short = database.starts_with("short");
+            let has_warned =
+                warns(&west, format!("UNDROP DATABASE demo.{database} AS {database}_copy")).await?;
+            ensure!(has_warned == is_short, "the undrop of {database}");
+            let copy = through(regions, West, &format!("{database}_copy")).session().await?;
+            ensure!(copy.value("SELECT count(*) FROM t").await?.as_deref() == Some("1"));
+            let has_warned = warns(&east, format!("PURGE DATABASE demo.{database}")).await?;
+            ensure!(has_warned == is_short, "the purge of {database}");
+        }
+        until_none(regions, East, "SHOW STATUS", &[("code", "geo_copy_short")]).await
     });
 }
 

@@ -95,7 +95,17 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
     with_regions(ClusterOptions::default(), async |regions| {
         regions.copy_demo().await?;
         let [in_east, in_west] = [East, West].map(|side| regions.cluster(side).nodes()[0].app());
-        in_east.session().await?.run("CREATE TABLE t (region text)").await?;
+        for database in ["app", "postgres"] {
+            in_east.with_database(database).session().await?.run("CREATE TABLE t (region text)").await?;
+        }
+        regions.until_copied(East, "postgres").await?;
+        regions.admin(West).await?.run_operation("DRILL DATABASE demo.postgres", SETTLE_LIMIT).await?;
+        in_west.with_database("postgres_drill").session().await?.run("SELECT FROM t").await?;
+        regions
+            .admin(West)
+            .await?
+            .run_operation("DROP DATABASE demo.postgres_drill PURGE", SETTLE_LIMIT)
+            .await?;
         let before = SystemTime::now();
         regions.settle(East).await?;
         regions.set_cut(true).await?;
@@ -114,13 +124,19 @@ fn a_region_that_returns_stays_closed_and_one_that_still_serves_gives_way() {
             .await?
             .rows_within("FORCE FAILOVER SERVER demo ACCEPT DATA LOSS", SETTLE_LIMIT)
             .await?;
-        in_east.session().await?.run("INSERT INTO t VALUES ('east')").await?;
-        in_west.session().await?.run("INSERT INTO t VALUES ('west')").await?;
+        for database in ["app", "postgres"] {
+            in_east.with_database(database).session().await?.run("INSERT INTO t VALUES ('east')").await?;
+            in_west.with_database(database).session().await?.run("INSERT INTO t VALUES ('west')").await?;
+        }
         regions.set_cut(false).await?;
         regions.settle(West).await?;
         let east = regions.admin(East).await?;
         east.rows_within("UNDROP DATABASE demo.app AS kept", SETTLE_LIMIT).await?;
-        for (database, expected) in [("app", "west"), ("kept", "east")] {
+        east.rows_within("UNDROP DATABASE demo.postgres AS before", SETTLE_LIMIT).await?;
+        regions.until_copied(West, "postgres").await?;
+        for (database, expected) in
+            [("app", "west"), ("kept", "east"), ("postgres", "west"), ("before", "east")]
+        {
             let found = in_east
                 .with_database(database)
                 .session()

@@ -40,7 +40,10 @@ impl Actor {
                     return None;
                 }
                 // The map itself begins the election of a database that is brought back.
-                if progress.trigger.is_none() && map.has_flag(database.id, &IS_NEW) {
+                if progress.trigger.is_none()
+                    && map.has_flag(database.id, &IS_NEW)
+                    && !map.is_just_taken_over(database.id)
+                {
                     let (reason, to) = ("undrop database".to_owned(), Some(database.current.primary));
                     let steps =
                         self.laps.get(&database.id).map(|laps| laps.steps().to_vec()).unwrap_or_default();

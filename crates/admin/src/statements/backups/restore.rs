@@ -13,13 +13,14 @@ use quorate_archive::planner::RestoreTarget;
 use quorate_backup::restore_plan::{
     self, ClusterState, FoundSource, RestoreGoal, RestoreOrigin, RestorePoint, RestoreRequest, shown,
 };
-use quorate_backup::{USUAL_COPY_RATE, USUAL_REPLAY_RATE};
+use quorate_backup::{DatabaseDescription, USUAL_COPY_RATE, USUAL_REPLAY_RATE};
 use quorate_fleet::Layout;
-use quorate_model::backups::{NewRestore, REPLACED, RESTORED_FROM};
-use quorate_model::settings::SettingGroup;
+use quorate_model::backups::{NewRestore, REPLACED, RESTORED_FROM, SERVER_SETTINGS_DUE};
 use quorate_model::{
-    BackupCommand, Command, CommandError, CommandResult, DatabaseName, OperationKind, SqlError, lookup,
+    BackupCommand, Command, CommandError, CommandResult, DatabaseId, DatabaseName, OperationKind,
+    ServerTravelPath, SqlError, lookup,
 };
+use quorate_reconfig_agent::coordinator::failpoint;
 use std::sync::Arc;
 use syntax::read_request;
 
@@ -148,12 +149,18 @@ impl AdminStatement for RunRestore {
             if known.kind != OperationKind::RestoreDatabase || known.target != target.to_string() {
                 return Err(CommandError::KeyTaken { key: key.clone(), operation: known.id }.into());
             }
+            if map.has_flag(known.database, &SERVER_SETTINGS_DUE) {
+                let source =
+                    restore_plan::find_source(&session.backups()?, &map, request, &mut Vec::new()).await?;
+                restore_server_settings(session, known.database, &source.description).await?;
+            }
             return session
                 .operation_started(tag, CommandResult::Operation { id: known.id, database: known.database })
                 .await;
         }
-        let (command, source) = prepare(session, request).await?;
+        let (mut command, source) = prepare(session, request).await?;
         let creates_server = command.former_server.is_some();
+        command.facts.extend(creates_server.then(|| SERVER_SETTINGS_DUE.entry(true)));
         let mut notices =
             vec![format!("restoring {}", command.facts.get(RESTORED_FROM).map_or("", String::as_str))];
         if let Some(server) = command.former_server.as_ref().map(|former| &former.server) {
@@ -170,22 +177,35 @@ impl AdminStatement for RunRestore {
         for notice in notices {
             session.notice(notice).await;
         }
-        if let Some(inherited) = source.description.inherited.as_ref().filter(|_| creates_server) {
-            // Another cluster's tiers and store may mean nothing here.
-            let group = (!source.description.is_of_cluster(&map)).then_some(SettingGroup::Access);
-            restored_settings::apply(
-                session,
-                &OwnerName::Server(target.server.clone()),
-                &inherited.server,
-                group,
-            )
-            .await;
-            if group.is_some() {
-                let text = "the server gets neither its limits nor its settings of backups; RESTORE SERVER restores those too";
-                session.notice(text.to_owned()).await;
-            }
+        if let (true, &CommandResult::Operation { database, .. }) = (creates_server, &applied) {
+            failpoint::hit("restore", "after", "server");
+            restore_server_settings(session, database, &source.description).await?;
         }
         session.operation_started(tag, applied).await
+    }
+}
+
+/// For the server that the restore of `database` has created.
+async fn restore_server_settings(
+    session: &StatementContext,
+    database: DatabaseId,
+    about: &DatabaseDescription,
+) -> Result<(), SqlError> {
+    if let Some(inherited) = &about.inherited {
+        let is_foreign = !about.is_of_cluster(&session.context.map());
+        let path = if is_foreign { ServerTravelPath::ForeignDatabase } else { ServerTravelPath::Restore };
+        let server = OwnerName::Server(about.server.name.clone());
+        restored_settings::apply(session, &server, &inherited.server.carried(path)).await;
+        if is_foreign {
+            let text = "the server gets neither its limits nor its settings of backups; RESTORE SERVER restores those too";
+            session.notice(text.to_owned()).await;
+        }
+    }
+    let done = Command::SetDatabaseFacts { database, facts: [SERVER_SETTINGS_DUE.entry(false)].into() };
+    // A restore that has failed meanwhile has no database, and its operation tells why.
+    match session.propose(done).await {
+        Err(error) if error.code != SqlError::UNKNOWN_DATABASE => Err(error),
+        _ => Ok(()),
     }
 }
 

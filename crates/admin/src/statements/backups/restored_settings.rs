@@ -6,7 +6,7 @@ use crate::unlogged;
 use quorate_backup::OwnSettings;
 use quorate_model::backups::is_same_store;
 use quorate_model::parameters::ParameterChanges;
-use quorate_model::settings::{ARCHIVE, ARCHIVE_RECOVERY_KEY, FAILOVER, SettingGroup};
+use quorate_model::settings::{ARCHIVE, ARCHIVE_RECOVERY_KEY};
 use quorate_model::{Command, SqlError};
 use quorate_tasks::Backoff;
 use std::collections::BTreeMap;
@@ -34,25 +34,15 @@ pub async fn create_tiers(session: &StatementContext, tiers: BTreeMap<&String, &
         {
             session.warn(format!("tier {name} is not restored: {}", error.message)).await;
         }
-        apply(session, &OwnerName::Tier(name.clone()), own, None).await;
+        apply(session, &OwnerName::Tier(name.clone()), own).await;
     }
 }
 
-/// With a group, only its settings and no parameters. Each is checked as `ALTER` does, and one that is refused is told.
-pub async fn apply(
-    session: &StatementContext,
-    name: &OwnerName,
-    own: &OwnSettings,
-    group: Option<SettingGroup>,
-) {
+/// Each setting is checked as `ALTER` does, and one that is refused is told.
+pub async fn apply(session: &StatementContext, name: &OwnerName, own: &OwnSettings) {
     let map = session.fresh_map().await;
     let Ok(owner) = name.find(&map) else { return };
-    // A suspension was for the lost cluster's maintenance.
-    let settings = owner
-        .scope()
-        .settings()
-        .filter(|setting| **setting != FAILOVER && group.is_none_or(|group| setting.group == group));
-    let mut due = Vec::from_iter(settings.filter_map(|setting| {
+    let mut due = Vec::from_iter(owner.scope().settings().filter_map(|setting| {
         let (value, here) = (own.settings.get(setting.name)?, map.own_setting(owner, setting));
         let is_open = here.is_none_or(|here| here == setting.default && here != *value);
         is_open.then(|| (setting.name, vec![(setting, Some(value.clone()))], ParameterChanges::new()))
@@ -60,8 +50,7 @@ pub async fn apply(
     // After its recovery key, or the first backups would not be encrypted.
     due.sort_by_key(|(what, ..)| *what == ARCHIVE.name);
     let set_here = map.own_parameters(owner);
-    let parameters =
-        own.parameters.iter().filter(|(name, _)| group.is_none() && !set_here.contains_key(*name));
+    let parameters = own.parameters.iter().filter(|(name, _)| !set_here.contains_key(*name));
     due.extend(
         parameters
             .map(|(name, value)| (name.as_str(), Vec::new(), [(name.clone(), Some(value.clone()))].into())),
@@ -123,7 +112,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(1)).await;
             *cluster.leaderless.lock() = false;
         };
-        tokio::join!(apply(&session, &owner, &own, None), recovery);
+        tokio::join!(apply(&session, &owner, &own), recovery);
         assert_eq!(cluster.state().own_setting(SettingOwner::Cluster, &COPIES).as_deref(), Some("1"));
     }
 }

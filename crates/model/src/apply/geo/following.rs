@@ -2,6 +2,7 @@
 
 use super::Changed;
 use crate::apply::facts::merged;
+use crate::copy_ends::{COPIES_END, SHARED_ID};
 use crate::regions::news::{DatabaseManifest, HeardNews, ServerManifest, ServerNews};
 use crate::regions::ownership::ServerOwnership;
 use crate::regions::servers::{GeoServer, OFF, ORIGIN, OWNER_TERM};
@@ -85,6 +86,7 @@ impl PartitionMap {
                 self.keep_surplus(&self.database(*local)?.clone(), &heard.region, None, heard.now_ms)?;
             } else {
                 self.set_apart(*local, format!("region {}", heard.region), heard.now_ms)?;
+                self.record_copy_end(*local, id, heard);
             }
         }
         // Two may have exchanged their names.
@@ -125,6 +127,17 @@ impl PartitionMap {
         (geo.digest, geo.awaited) = (digest, awaited);
         geo.trouble = (!troubles.is_empty()).then(|| troubles.join("; "));
         Ok(())
+    }
+
+    fn record_copy_end(&mut self, dropped: DatabaseId, shared_id: &str, heard: &HeardNews) {
+        if self.supports_replayed(ReplayedFeature::Invariants)
+            && let Some(kept) = self.tenants.dropped.get_mut(&dropped)
+        {
+            kept.facts.insert(SHARED_ID.to_owned(), shared_id.to_owned());
+            // The record may have one from a time when this region owned the database.
+            kept.facts.remove(COPIES_END.0);
+            kept.facts.extend(heard.copy_ends.get(shared_id).map(|end| COPIES_END.entry(end.0)));
+        }
     }
 
     fn follow_server(&mut self, id: ServerId, manifest: &ServerManifest) -> Changed {

@@ -4,6 +4,7 @@ mod following;
 mod guard;
 
 use crate::backups::ArchiveLife;
+use crate::copy_ends::COMMITS_END;
 use crate::region_changes::FailoverRename;
 use crate::regions::news::{ForcedCopy, GeoCommand, HeardNews, ServerNews};
 use crate::regions::ownership::{RegionRole, ServerOwnership};
@@ -13,7 +14,7 @@ use crate::violations::{MAX_REPORT_CHARS, MAX_REPORTED};
 use crate::{
     CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, Epoch, Event,
     EventKind, Extensible, Facts, HistoryEntry, NodeId, PartitionMap, Phase, ReplicaId, ReplicaState,
-    ServerId,
+    ServerId, TravelPath,
 };
 use std::collections::BTreeMap;
 
@@ -77,6 +78,12 @@ impl PartitionMap {
             }
             GeoCommand::Force { server, copies, coordinator, now_ms } => {
                 self.force(server, copies, coordinator, now_ms)?
+            }
+            GeoCommand::RecordEnd { database, drop, end } => {
+                if let Some(kept) = self.tenants.dropped.get_mut(&database).filter(|kept| kept.number == drop)
+                {
+                    kept.facts.extend([COMMITS_END.entry(end.0)]);
+                }
             }
             GeoCommand::AfterOutage { now_ms } => {
                 let owned = self.geo_servers().filter(|(_, geo)| !geo.follows() && !geo.is_ending);
@@ -200,6 +207,23 @@ impl PartitionMap {
         Ok(())
     }
 
+    /// Opens a copy that has got its members. After a planned switch it lacks nothing, and has no `whole_until_ms`.
+    fn take_over(
+        &mut self,
+        copy: Database,
+        whole_until_ms: Option<u64>,
+        coordinator: NodeId,
+        now_ms: u64,
+    ) -> Changed {
+        let id = copy.id;
+        self.elect(copy, coordinator)?;
+        let whole = (WHOLE_UNTIL.0.to_owned(), whole_until_ms.map(|ms| ms.to_string()).unwrap_or_default());
+        let facts = self.opening_facts(TravelPath::Region, self.database_facts.get(&id), [whole].into());
+        self.set_database_facts(id, facts)?;
+        self.availability.add_database(id, now_ms);
+        Ok(())
+    }
+
     /// The databases that had stopped for a switch.
     fn reopen(&mut self, server: ServerId, coordinator: NodeId) -> Changed {
         let stopped =
@@ -247,11 +271,7 @@ impl PartitionMap {
                 continue;
             };
             database.force_open(configuration, self.database_facts.get(&id));
-            self.elect(database, coordinator)?;
-            let whole =
-                (WHOLE_UNTIL.0.to_owned(), whole_until_ms.map(|ms| ms.to_string()).unwrap_or_default());
-            self.set_database_facts(id, [whole].into())?;
-            self.availability.add_database(id, now_ms);
+            self.take_over(database, whole_until_ms, coordinator, now_ms)?;
             self.note_fork(id);
             self.distrust_password(id);
         }
@@ -293,13 +313,37 @@ impl PartitionMap {
 
     /// Whether [`GeoCommand::Hear`] would change anything for this server, without placing a database.
     pub fn is_news(&self, region: &str, theirs: &ServerNews) -> bool {
-        let Some((_, geo)) = self.geo_server_keyed(region, &theirs.key) else {
+        let Some((server, geo)) = self.geo_server_keyed(region, &theirs.key) else {
             return theirs.manifest.is_some() && self.server_named(&theirs.name).is_none();
         };
         self.is_ownership_news(region, theirs)
             || geo.elsewhere != theirs.uncopied
             || geo.reported_violations != self.reported_in(theirs)
             || geo.follows() && (theirs.is_ending || theirs.manifest.is_some() && theirs.digest != geo.digest)
+            || !self.heard_ends(server.id, theirs).is_empty()
+    }
+
+    /// The facts of the server's dropped databases that the news change.
+    fn heard_ends(
+        &self,
+        server: ServerId,
+        theirs: &ServerNews,
+    ) -> Vec<(DatabaseId, (&'static str, Option<String>))> {
+        if theirs.manifest.is_none() && theirs.commit_ends.is_empty() && theirs.copy_ends.is_empty() {
+            return Vec::new();
+        }
+        let dropped = self.tenants.dropped.values().filter(|kept| kept.record.server == server);
+        dropped.filter_map(|kept| Some((kept.record.id, kept.heard_end(theirs)?))).collect()
+    }
+
+    fn record_ends(&mut self, server: ServerId, theirs: &ServerNews) {
+        for (id, (name, value)) in self.heard_ends(server, theirs) {
+            let Some(kept) = self.tenants.dropped.get_mut(&id) else { continue };
+            match value {
+                Some(end) => kept.facts.insert(name.to_owned(), end),
+                None => kept.facts.remove(name),
+            };
+        }
     }
 
     fn hear(&mut self, heard: HeardNews) -> Changed {
@@ -354,6 +398,7 @@ impl PartitionMap {
                 }
             }
         }
+        self.record_ends(server, theirs);
         let here = Vec::from_iter(
             self.geo_databases(server).map(|database| (self.geo_id(database), database.clone())),
         );
@@ -373,11 +418,9 @@ impl PartitionMap {
         match (&geo.ownership.role, &next.role, &theirs.ownership.role) {
             (RegionRole::Follower, RegionRole::Owner, RegionRole::Closed(Some(ends))) => {
                 for (id, mut database) in here {
-                    let (end, local) = (&ends[&id], database.id);
+                    let end = &ends[&id];
                     database.open_with(heard.holders[&id].clone(), end.epoch.term(), end.lineage.clone());
-                    self.elect(database, heard.coordinator)?;
-                    self.set_database_facts(local, [(WHOLE_UNTIL.0.to_owned(), String::new())].into())?;
-                    self.availability.add_database(local, now_ms);
+                    self.take_over(database, None, heard.coordinator, now_ms)?;
                 }
                 self.set_role(
                     server,

@@ -1,11 +1,19 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::backups::{ArchiveNote, ArchivePlace, BackupCommand};
+use crate::copy_ends::CopyEnd;
 use crate::regions::news::RegionNews;
 use crate::regions::{Region, RegionPeer};
-use crate::{ClusterId, Command, Lsn, NodeRecord, OperationState, Position, Timeline};
+use crate::settings::{SettingKind, SettingScope};
+use crate::sleep::SleepOffer;
+use crate::{
+    ClusterId, Command, Lsn, NodeRecord, OperationState, Position, ServerTravelPath, SettingOwner,
+    TenantCommand, Timeline,
+};
 
 const LEADER: NodeId = NodeId(1);
+const COPY_END: Lsn = Lsn(100);
 
 fn region(id: u128) -> PartitionMap {
     let mut map = PartitionMap { cluster: Some(ClusterId(id)), ..PartitionMap::default() };
@@ -62,6 +70,7 @@ fn news(from: &PartitionMap, to: &PartitionMap, holds: bool) -> GeoCommand {
         holders: here
             .map(|database| (to.geo_id(database), Configuration::of(database.copies()).unwrap()))
             .collect(),
+        copy_ends: to.databases.values().map(|copy| (to.geo_id(copy), COPY_END)).collect(),
         news: RegionNews { servers, ended: from.regions.all["other"].0.ended.clone() },
         coordinator: LEADER,
         now_ms: 0,
@@ -80,6 +89,16 @@ fn pair() -> [PartitionMap; 2] {
     geo(&mut east, GeoCommand::Set { server: "s".into(), region: Some("other".into()), now_ms: 0 });
     tell(&east, &mut west);
     [east, west]
+}
+
+fn pair_of_release(version: &str) -> [PartitionMap; 2] {
+    pair().map(|mut map| {
+        for node in [1, 2, 3].map(NodeId) {
+            let record = NodeRecord { version: version.into(), ..NodeRecord::sample(node) };
+            map.apply(Command::RegisterNode(record)).unwrap();
+        }
+        map
+    })
 }
 
 fn offer(map: &mut PartitionMap) {
@@ -197,4 +216,146 @@ fn a_forced_recovery_at_the_owner_leaves_the_copies_kept() {
     east.next_id();
     tell(&east, &mut west);
     assert!(west.tenants.dropped[&former].is_surplus() && app(&west).id != former);
+}
+
+#[test]
+fn a_servers_settings_reach_the_other_region_as_the_table_says() {
+    let [mut east, mut west] = pair();
+    let own = |map: &PartitionMap, setting| {
+        map.own_setting(SettingOwner::Server(&map.servers[&server(map)]), setting)
+    };
+    // In this order, `client_ca` comes before `client_auth`, which needs it.
+    for setting in Vec::from_iter(SettingScope::Server.settings()).into_iter().rev() {
+        let value = match setting.kind {
+            SettingKind::RegionName => continue,
+            SettingKind::Choice(all) => {
+                all.iter().rfind(|value| **value != setting.default).unwrap().to_string()
+            }
+            SettingKind::Integer(least, _) => (least + 1).to_string(),
+            SettingKind::Quantity(_, least, _) | SettingKind::Seconds(least, _) => (least + 1).to_string(),
+            SettingKind::Networks => "10.0.0.0/8".to_owned(),
+            SettingKind::TierName => "basic".to_owned(),
+            _ => "text".to_owned(),
+        };
+        let owner = SettingOwner::Server(&east.servers[&server(&east)]);
+        east.apply(east.change_settings(owner, &[(setting, Some(value.clone()))], 0).unwrap()).unwrap();
+        tell(&east, &mut west);
+        let expected = Some(value).filter(|_| ServerTravelPath::Region.carries(setting.name));
+        assert_eq!(own(&west, setting), expected, "{}", setting.name);
+    }
+}
+
+#[test]
+fn logins_wait_for_the_roles_after_a_change_of_region_once_all_nodes_agree() {
+    for (is_forced, version) in [(false, "0.10.0"), (true, "0.10.0"), (false, "0.9.0"), (true, "0.9.0")] {
+        let [mut east, mut west] = pair_of_release(version);
+        if is_forced {
+            force(&mut west);
+        } else {
+            offer(&mut east);
+            tell(&east, &mut west);
+        }
+        assert_eq!(west.holds_logins(app(&west).id), version == "0.10.0");
+    }
+}
+
+fn drop_app(map: &mut PartitionMap) {
+    let drop = TenantCommand::Drop { server: "s".into(), name: "app".into(), now_ms: 0, by: String::new() };
+    let Ok(CommandResult::Operation { id, .. }) = map.apply(Command::Tenant(drop)) else { panic!("no drop") };
+    map.end_operation(id, OperationState::Done, 0).unwrap();
+}
+
+#[test]
+fn both_regions_compare_the_ends_of_a_dropped_database_and_its_copy() {
+    for (end, expected) in [(100, CopyEnd::Complete), (130, CopyEnd::Short { bytes: 30 })] {
+        let [mut east, mut west] = pair_of_release("0.10.0");
+        let (original, copy) = (app(&east).id, app(&west).id);
+        drop_app(&mut east);
+        tell(&east, &mut west);
+        assert_eq!([east.copy_end(original), west.copy_end(copy)], [Some(CopyEnd::Unknown); 2]);
+
+        let record_end = east.record_commits_end(original, Lsn(end)).unwrap();
+        east.apply(record_end.clone()).unwrap();
+        assert!(east.is_news("other", &west.news_for("other")[0]));
+        tell(&east, &mut west);
+        tell(&west, &mut east);
+        assert_eq!([east.copy_end(original), west.copy_end(copy)], [Some(expected); 2]);
+        assert!(!east.is_news("other", &west.news_for("other")[0]));
+
+        let undrop =
+            TenantCommand::Undrop { database: original, name: "app".into(), coordinator: LEADER, now_ms: 0 };
+        east.apply(Command::Tenant(undrop)).unwrap();
+        tell(&east, &mut west);
+        assert_eq!([east.copy_end(original), west.copy_end(copy)], [None, Some(CopyEnd::Unknown)]);
+
+        drop_app(&mut east);
+        east.apply(record_end).unwrap();
+        tell(&west, &mut east);
+        assert_eq!(east.copy_end(original), Some(CopyEnd::Unknown), "that end is of the earlier drop");
+    }
+}
+
+#[test]
+fn a_sleeper_keeps_its_ends_when_it_is_dropped() {
+    let [mut east, mut west] = pair_of_release("0.10.0");
+    let Database { id, current, .. } = app(&east).clone();
+    east.apply(east.record_copies_end(app(&east), Some(Lsn(90))).unwrap()).unwrap();
+    assert_eq!(east.copy_end(id), None);
+    change(&mut east, id, DatabaseChange::Switch { coordinator: LEADER, to: Some(current.primary) });
+    let offer = SleepOffer { end: COPY_END, ..SleepOffer::default() };
+    east.reconfigure(id, app(&east).version, DatabaseChange::Sleep { offer, now_ms: 0 }).unwrap();
+    assert_eq!(east.copy_end(id), Some(CopyEnd::Short { bytes: 10 }));
+    drop_app(&mut east);
+    assert_eq!(east.copy_end(id), Some(CopyEnd::Short { bytes: 10 }));
+
+    let copy = app(&west).id;
+    tell(&east, &mut west);
+    tell(&west, &mut east);
+    assert_eq!([east.copy_end(id), west.copy_end(copy)], [Some(CopyEnd::Complete); 2]);
+}
+
+/// Returns the archive that `s.app` writes once its policy is applied.
+fn arrange(map: &mut PartitionMap) -> Option<crate::backups::ArchiveRecord> {
+    map.cluster_settings.insert("archive".into(), "/a".into());
+    let (database, place) =
+        (app(map).id, ArchivePlace { address: "/a".into(), folder: "f".into(), keys: None });
+    let new = Some((place, uuid::Uuid::nil()));
+    map.apply(Command::Backup(BackupCommand::Arrange { database, new, now_ms: 0 })).unwrap();
+    map.backups.written(database).cloned()
+}
+
+#[test]
+fn both_archives_outlast_a_switch_once_all_nodes_archive_copies() {
+    for (version, archives_copies) in [("0.9.0", false), ("0.10.0", true)] {
+        let [mut east, mut west] = pair_of_release(version);
+        let before = [arrange(&mut east), arrange(&mut west)];
+        assert_eq!(before[1].is_some(), archives_copies);
+        offer(&mut east);
+        tell(&east, &mut west);
+        tell(&west, &mut east);
+        let after = [arrange(&mut east), arrange(&mut west)];
+        assert_eq!((after[0].is_some(), after == before), (archives_copies, archives_copies));
+    }
+}
+
+#[test]
+fn after_a_forced_failover_an_archive_goes_on_only_if_it_ends_before_the_fork() {
+    for is_prefix in [true, false] {
+        let [_, mut west] = pair_of_release("0.10.0");
+        let id = arrange(&mut west).unwrap().id;
+        force(&mut west);
+        assert!(arrange(&mut west).is_some_and(|record| record.id == id && !record.takes_wal()));
+        west.apply(Command::Backup(BackupCommand::Note(id, ArchiveNote::ForkChecked { is_prefix }))).unwrap();
+        let written = arrange(&mut west).unwrap();
+        assert_eq!((written.id == id, written.takes_wal()), (is_prefix, true));
+    }
+}
+
+#[test]
+fn the_archive_of_deleted_copies_ends() {
+    let [mut east, mut west] = pair_of_release("0.10.0");
+    let id = arrange(&mut west).unwrap().id;
+    geo(&mut east, GeoCommand::Set { server: "s".into(), region: None, now_ms: 0 });
+    tell(&east, &mut west);
+    assert!(matches!(west.backups.get(id).unwrap().life, ArchiveLife::Ended { .. }));
 }

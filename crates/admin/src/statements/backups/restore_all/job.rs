@@ -15,7 +15,9 @@ use quorate_backup::restore_plan::{
 };
 use quorate_backup::windows;
 use quorate_model::jobs::{JobItem, JobItemState, JobRecord, JobUpdate, StoreRestore};
-use quorate_model::{BackupCommand, Command, CommandResult, DatabaseName, PartitionMap, SqlError};
+use quorate_model::{
+    BackupCommand, Command, CommandResult, DatabaseName, PartitionMap, ServerTravelPath, SqlError,
+};
 use std::sync::Arc;
 
 /// Just after the loss of a leader, nodes or the store may not answer at once.
@@ -182,8 +184,9 @@ impl ItemStart<'_> {
         let map = self.session.current_map().await?;
         let former = archive.description.former_server();
         if map.server_named(name).is_some_and(|server| former.is_continued_by(&map.backups, server.id)) {
-            let own = restored_settings::with_address(&inherited.server, &self.archive.address);
-            restored_settings::apply(&self.session, &OwnerName::Server(name.clone()), &own, None).await;
+            let own = inherited.server.carried(ServerTravelPath::Restore);
+            let own = restored_settings::with_address(&own, &self.archive.address);
+            restored_settings::apply(&self.session, &OwnerName::Server(name.clone()), &own).await;
         }
         Ok(true)
     }

@@ -114,8 +114,10 @@ async fn restore_shared_settings(
         session.warn(text.to_owned()).await;
     }
     if let Some(own) = inherited.iter().find_map(|all| all.cluster.as_ref()).filter(|_| includes_cluster) {
-        let own = restored_settings::with_address(own, address);
-        restored_settings::apply(session, &OwnerName::Cluster, &own, None).await;
+        let mut own = restored_settings::with_address(own, address);
+        // A suspension was for the lost cluster's maintenance.
+        own.settings.remove(quorate_model::settings::FAILOVER.name);
+        restored_settings::apply(session, &OwnerName::Cluster, &own).await;
     }
     // The first description is the newest, and wins.
     let tiers = BTreeMap::from_iter(inherited.iter().rev().flat_map(|all| &all.tiers));
