@@ -17,6 +17,20 @@ const REPORT_LIMIT: Duration = Duration::from_secs(10);
 pub struct AdminRow(pub BTreeMap<String, Option<String>>);
 
 impl AdminRow {
+    pub fn all_in(answer: &[SimpleQueryMessage]) -> Vec<AdminRow> {
+        let rows = answer.iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(AdminRow(
+                row.columns()
+                    .iter()
+                    .enumerate()
+                    .map(|(i, column)| (column.name().to_owned(), row.get(i).map(str::to_owned)))
+                    .collect(),
+            )),
+            _ => None,
+        });
+        rows.collect()
+    }
+
     pub fn text(&self, column: &str) -> anyhow::Result<String> {
         Ok(self.optional(column)?.unwrap_or_default())
     }
@@ -170,17 +184,7 @@ impl AdminClient {
             .await
             .with_context(|| format!("{order}: no answer within {limit:?}"))?
             .map_err(|error| anyhow::anyhow!("{order}: {}", error_text(&error)))?;
-        let rows = answer.iter().filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(AdminRow(
-                row.columns()
-                    .iter()
-                    .enumerate()
-                    .map(|(i, column)| (column.name().to_owned(), row.get(i).map(str::to_owned)))
-                    .collect(),
-            )),
-            _ => None,
-        });
-        Ok(rows.collect())
+        Ok(AdminRow::all_in(&answer))
     }
 
     /// The sum of a column of `SHOW USAGE SERVER demo`, once every node has recorded its part. The month may have ended

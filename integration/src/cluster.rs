@@ -579,6 +579,10 @@ impl Cluster {
         stopped
     }
 
+    pub fn keep_directory(&mut self) {
+        self.keep = true;
+    }
+
     /// Prints the logs after a failure, and keeps the directory.
     pub fn show_logs(&mut self) {
         self.keep = true;

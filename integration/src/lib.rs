@@ -34,6 +34,7 @@ pub mod namespaces;
 pub mod nemesis;
 mod node;
 pub mod operations;
+pub mod operator;
 pub mod panics;
 pub mod partial_faults;
 pub mod patroni;

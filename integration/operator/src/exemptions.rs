@@ -58,9 +58,9 @@ pub const EXEMPTIONS: &[(&str, &[&str])] = &[
 
 /// The same for the tenants' statements that reach beyond one database, by the kinds that the proxy tells apart.
 pub const TENANT_EXEMPTIONS: &[(&str, &[&str])] = &[
-    ("concerns only open sessions", &["signal"]),
-    ("is stored in its database alone, and travels with the data", &["within", "owner"]),
-    ("is one fact, for which the table of what travels has a rule", &["allow connections"]),
+    ("concerns only open sessions", &["Signal"]),
+    ("is stored in its database alone, and travels with the data", &["Within", "Owner"]),
+    ("is one fact, for which the table of what travels has a rule", &["AllowConnections"]),
     (
         "reaches the other databases in the same record as ALTER ROLE",
         &["GRANT ROLE", "REVOKE ROLE", "COMMENT"],

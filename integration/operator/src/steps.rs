@@ -27,12 +27,12 @@ actions! {
     EndCopies: 1, "ALTER SERVER {server} RESET geo";
     SetServerTier: 3, "ALTER SERVER {server} SET tier = '{tier}'";
     ResetServerTier: 1, "ALTER SERVER {server} RESET tier";
-    SetServerCpuMax: 1, "ALTER SERVER {server} SET cpu_max = 1";
+    SetServerCpuMax: 1, "ALTER SERVER {server} SET cpu_max = 0.1";
     ResetServerCpuMax: 1, "ALTER SERVER {server} RESET cpu_max";
     SetServerSessions: 2, "ALTER SERVER {server} SET sessions = {serial}";
     SetServerPassword: 2, "ALTER SERVER {server} PASSWORD 'p{serial}'";
-    CreateTier: 4, "CREATE TIER {tier} SET (cpu = {cores})";
-    AlterTier: 1, "ALTER TIER {tier} SET (cpu = {cores})";
+    CreateTier: 4, "CREATE TIER {tier} SET (cpu = 0.{tenths})";
+    AlterTier: 1, "ALTER TIER {tier} SET (cpu = 0.{tenths})";
     DropTier: 2, "DROP TIER {tier}";
     Create: 4, "CREATE DATABASE {server}.{name}";
     CreateUncopied: 2, "CREATE DATABASE {server}.{name} SET (geo = 'off')";
@@ -116,7 +116,8 @@ pub struct OperatorStep {
     pub name: String,
     pub other: String,
     pub tier: String,
-    pub cores: u32,
+    /// Of a CPU, for a tier.
+    pub tenths: u32,
     /// Differs between the steps of a sequence, and makes their rows, passwords and limits distinct.
     pub serial: u32,
 }
@@ -130,7 +131,7 @@ impl OperatorStep {
             name: name.to_owned(),
             other: NAMES[2].to_owned(),
             tier: TIERS[0].to_owned(),
-            cores: 1,
+            tenths: 1,
             serial: 1,
         }
     }
@@ -150,7 +151,7 @@ impl OperatorStep {
             ("{name}", self.name.clone()),
             ("{other}", self.other.clone()),
             ("{tier}", self.tier.clone()),
-            ("{cores}", self.cores.to_string()),
+            ("{tenths}", self.tenths.to_string()),
             ("{serial}", self.serial.to_string()),
             ("{region}", other_region.to_owned()),
         ];
@@ -219,7 +220,7 @@ pub fn draw(seed: u64, count: u32, target: OperatorTarget) -> Vec<OperatorStep> 
             name: name.to_owned(),
             other: NAMES[random.random_range(0..NAMES.len())].to_owned(),
             tier: TIERS[random.random_range(0..TIERS.len())].to_owned(),
-            cores: random.random_range(1..=2),
+            tenths: random.random_range(1..=2),
             serial,
         }
     };

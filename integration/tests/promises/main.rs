@@ -37,6 +37,7 @@ mod membership;
 mod migrate;
 mod moves;
 mod operations;
+mod operator;
 mod ordinary_user;
 mod outcomes;
 mod panics;

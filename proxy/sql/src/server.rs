@@ -13,8 +13,8 @@ mod terms;
 
 pub use order::{DatabaseStatement, StatementSyntaxError, is_role_grant, is_true};
 pub use rewrite::{
-    BY_ITSELF, EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext, ServerRewrite,
-    TRUSTED_EXTENSIONS, is_rewritten_drop, keep_quorum, may_concern_server, rewrite,
+    BY_ITSELF, EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION, ROLE_STATEMENTS, RewriteContext,
+    ServerRewrite, TRUSTED_EXTENSIONS, is_rewritten_drop, keep_quorum, may_concern_server, rewrite,
 };
 
 pub use signal::is_query;

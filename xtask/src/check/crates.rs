@@ -57,7 +57,7 @@ const LAYERS: &[(&str, &str)] = &[
     // Runs the daemon's coordinator and planner against modelled nodes.
     ("fleet-sim", "model transport ring fleet reconfig-agent"),
     // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.
-    ("integration", "model transport"),
+    ("integration", "model transport operator"),
     ("programs", "integration"),
     // Runs the daemon's decisions inside models.
     ("checker", "clock model ring reconfig-agent"),

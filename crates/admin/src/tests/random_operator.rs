@@ -2,7 +2,8 @@
 
 use crate::parser;
 use crate::statements::STATEMENTS;
-use quorate_operator::{EXEMPTIONS, admin_statements};
+use quorate_operator::{EXEMPTIONS, TENANT_EXEMPTIONS, admin_statements, tenant_statements};
+use quorate_sql::server::{DatabaseStatement, ROLE_STATEMENTS};
 
 fn begins_with(text: &str, keywords: &str) -> bool {
     format!("{text} ").starts_with(&format!("{keywords} "))
@@ -30,4 +31,34 @@ fn every_statement_is_either_drawn_or_exempt() {
             "{first} is exempt, and no statement"
         );
     }
+}
+
+/// Declares the kinds of [`DatabaseStatement`], so that a new one does not compile until it is listed.
+macro_rules! database_kinds {
+    ($($variant:ident),*) => {
+        const DATABASE_KINDS: &[&str] = &[$(stringify!($variant)),*];
+
+        fn kind_of(statement: &DatabaseStatement) -> &'static str {
+            match statement {
+                $(DatabaseStatement::$variant { .. } => stringify!($variant),)*
+            }
+        }
+    };
+}
+
+database_kinds!(Create, Drop, Rename, Owner, AllowConnections, Signal, Within);
+
+#[test]
+fn every_tenant_statement_is_either_drawn_or_exempt() {
+    let drawn = tenant_statements();
+    let exempt = Vec::from_iter(TENANT_EXEMPTIONS.iter().flat_map(|(_, kinds)| *kinds));
+    let known = Vec::from_iter(DATABASE_KINDS.iter().copied().chain(ROLE_STATEMENTS.map(|(_, tag)| tag)));
+    for kind in &known {
+        let is_drawn = drawn.iter().any(|text| {
+            begins_with(text, kind)
+                || DatabaseStatement::parse(text).is_ok_and(|read| kind_of(&read) == *kind)
+        });
+        assert!(is_drawn != exempt.contains(&kind), "{kind} needs either a step or an exemption");
+    }
+    assert!(exempt.iter().all(|kind| known.contains(kind)), "one of {exempt:?} is no statement");
 }

@@ -27,7 +27,7 @@ impl PurePair {
         let server = step.server.clone();
         let text = |value: &str| Some(value.to_owned());
         let serial = Some(step.serial.to_string());
-        let cpu = Facts::from([(CPU.name.to_owned(), (step.cores * 1_000).to_string())]);
+        let cpu = Facts::from([(CPU.name.to_owned(), (step.tenths * 100).to_string())]);
         match step.action {
             CreateServer => here.create_server(step)?,
             DropServer => here.drop_server(step)?,
@@ -37,7 +37,7 @@ impl PurePair {
             }
             SetServerTier => here.set_on_server(step, &TIER, text(&step.tier))?.tier = text(&step.tier),
             ResetServerTier => here.set_on_server(step, &TIER, None)?.tier = None,
-            SetServerCpuMax => here.set_on_server(step, &CPU_MAX, text("1000")).map(drop)?,
+            SetServerCpuMax => here.set_on_server(step, &CPU_MAX, text("100")).map(drop)?,
             ResetServerCpuMax => here.set_on_server(step, &CPU_MAX, None).map(drop)?,
             SetServerSessions => {
                 here.set_on_server(step, &SESSIONS, serial.clone())?.sessions = serial.clone()

@@ -164,19 +164,23 @@ fn may_change_server(body: &[u8]) -> bool {
     })
 }
 
+/// The first words and the command tag of each statement about roles.
+pub const ROLE_STATEMENTS: [(&str, &str); 6] = [
+    ("create role|user|group", "CREATE ROLE"),
+    ("alter role|user|group", "ALTER ROLE"),
+    ("drop role|user|group", "DROP ROLE"),
+    ("comment on role", "COMMENT"),
+    ("grant", "GRANT ROLE"),
+    ("revoke", "REVOKE ROLE"),
+];
+
 fn role_tag(statement: &[SqlToken<'_>]) -> Option<&'static str> {
     let begins = |words| SqlCursor(statement).accept(words);
-    let is_of_roles = !statement.iter().any(|token| token.is("on"));
-    match () {
-        () if begins("create|alter|drop user mapping for|if") => None,
-        () if begins("create role|user|group") => Some("CREATE ROLE"),
-        () if begins("alter role|user|group") => Some("ALTER ROLE"),
-        () if begins("drop role|user|group") => Some("DROP ROLE"),
-        () if begins("comment on role") => Some("COMMENT"),
-        () if begins("grant") && is_of_roles => Some("GRANT ROLE"),
-        () if begins("revoke") && is_of_roles => Some("REVOKE ROLE"),
-        () => None,
+    let is_of_objects = begins("grant|revoke") && statement.iter().any(|token| token.is("on"));
+    if is_of_objects || begins("create|alter|drop user mapping for|if") {
+        return None;
     }
+    ROLE_STATEMENTS.into_iter().find(|(words, _)| begins(words)).map(|(_, tag)| tag)
 }
 
 const UNREAD_CREATION: &[u8] =

@@ -1,0 +1,89 @@
+//! The end of each sequence: the faults end, and the operator does what the status advises.
+
+use super::sessions::StepOutcome;
+use super::{ClusterPair, STEP_LIMIT};
+use crate::admin::AdminRow;
+use crate::regions::RegionSide::{self, East, West};
+use crate::regions::has;
+use quorate_operator::OperatorAction::{BackUp, CreateTier, Rename, ResetServerCpuMax};
+use quorate_operator::{OperatorCheck, OperatorStep};
+use std::time::{Duration, Instant};
+
+const PAUSE: Duration = Duration::from_secs(1);
+const MAX_REPAIRS: u32 = 30;
+
+impl ClusterPair {
+    /// Afterwards both regions are healthy, and every database has its rows and commits.
+    pub async fn recover(&mut self) -> anyhow::Result<()> {
+        self.transcript.push("the faults end".to_owned());
+        self.reconnect().await?;
+        [East, West].into_iter().try_for_each(|side| self.set_store_failing(side, false))?;
+        self.settle().await?;
+        let (mut repairs, mut last_repair) = (0, Instant::now());
+        while let Some(problems) = self.problems().await? {
+            OperatorCheck::Recovery
+                .require(repairs < MAX_REPAIRS && last_repair.elapsed() < STEP_LIMIT, || {
+                    format!("the status keeps {problems:?}")
+                })?;
+            tokio::time::sleep(PAUSE).await;
+            for (side, problem) in &problems {
+                if self.follow_advice(*side, problem, repairs).await? {
+                    (repairs, last_repair) = (repairs + 1, Instant::now());
+                    self.settle().await?;
+                    break;
+                }
+            }
+        }
+        self.settle().await?;
+        self.check(None, true).await
+    }
+
+    /// `None` if both regions are healthy.
+    async fn problems(&self) -> anyhow::Result<Option<Vec<(RegionSide, AdminRow)>>> {
+        let mut problems = Vec::new();
+        for side in [East, West] {
+            let rows = self.status(side).await?.into_iter();
+            let faults =
+                rows.filter(|row| ["ok", "note"].iter().all(|fine| !has(row, &[("severity", fine)])));
+            problems.extend(faults.map(|row| (side, row)));
+        }
+        Ok(Some(problems).filter(|problems| !problems.is_empty()))
+    }
+
+    /// Returns whether a statement has succeeded. Other problems must end by themselves.
+    async fn follow_advice(
+        &mut self,
+        side: RegionSide,
+        problem: &AdminRow,
+        number: u32,
+    ) -> anyhow::Result<bool> {
+        let subject = problem.text("name")?;
+        let (server, database) = subject.split_once('.').unwrap_or((&subject, ""));
+        let step = |action| OperatorStep::new(action, server, database);
+        let (side, step) = match problem.text("code")?.as_str() {
+            "tier_missing" => {
+                let advice = problem.text("next_step")?;
+                let words = advice.split("CREATE TIER ").nth(1).unwrap_or_default();
+                let tier = words.chars().take_while(char::is_ascii_alphanumeric).collect();
+                (side, OperatorStep { tier, ..step(CreateTier) })
+            }
+            "limits_contradict" => (self.owner_of(server), step(ResetServerCpuMax)),
+            "name_in_both_regions" | "interim_name" => {
+                (side, OperatorStep { other: format!("renamed{number}"), ..step(Rename) })
+            }
+            "archive_gap_stays" | "base_backup_failed" => (side, step(BackUp)),
+            "import_stalled" => {
+                let original = database.trim_start_matches("upgrade-");
+                let command = format!("upgrade-database {server}.{original} --abort");
+                self.transcript.push(format!("{}: {command}", side.name()));
+                return match self.run_upgrade_command(side, &command).await {
+                    Ok(()) => Ok(true),
+                    Err(StepOutcome::Refused(refusal)) => Ok(OperatorCheck::Recovery.fail(refusal.text)?),
+                    Err(StepOutcome::Failed(error)) => Err(error),
+                };
+            }
+            _ => return Ok(false),
+        };
+        self.run_in(side, &step).await
+    }
+}

@@ -1,0 +1,144 @@
+//! Waits until a step's work has ended and the regions agree, and passes the owners' expectations on to the followers.
+
+use super::expected::{ExpectedCopy, ExpectedDatabase};
+use super::view::{FullName, RegionView, is_drawn};
+use super::{ClusterPair, PendingOperation, STEP_LIMIT};
+use crate::regions::RegionPair;
+use crate::regions::RegionSide::{self, East, West};
+use crate::wait;
+use quorate_operator::OperatorCheck;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl ClusterPair {
+    pub(super) async fn finish_operations(&mut self) -> anyhow::Result<()> {
+        for PendingOperation { side, id } in std::mem::take(&mut self.pending) {
+            self.regions.admin(side).await?.wait_operation(&id, STEP_LIMIT).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
+        self.finish_operations().await?;
+        wait::until("the regions come to rest", STEP_LIMIT, async || {
+            // A view consists of several listings, so it counts only if the one before it was the same.
+            let before = self.views.each_ref().map(RegionView::catalog);
+            self.read_views().await?;
+            let has_changed = before != self.views.each_ref().map(RegionView::catalog);
+            Ok(self.unrest().or(has_changed.then(|| "a change".to_owned())).map_or(Ok(()), Err))
+        })
+        .await?;
+        if self.faults.are_regions_connected() {
+            for side in [East, West] {
+                self.pass_on_to(side)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What is still under way, if anything.
+    fn unrest(&self) -> Option<String> {
+        self.faults.running_regions().into_iter().find_map(|side| {
+            let view = self.view(side);
+            let mut databases = view.databases.iter();
+            let moving = databases.find(|(name, of)| !of.is_at_rest() && !view.is_closed(&name.0));
+            let moving = moving.map(|(name, listed)| format!("{name:?} is {}", listed.phase));
+            let disagreement = || {
+                let mut paired = view.servers.keys().filter(|_| self.faults.are_regions_connected());
+                paired.find_map(|server| self.disagreement(side, server))
+            };
+            let unrest = view.work.first().cloned().or(moving).or_else(disagreement)?;
+            Some(format!("in {}, {unrest}", side.name()))
+        })
+    }
+
+    fn disagreement(&self, side: RegionSide, server: &str) -> Option<String> {
+        let (here, there) = (self.view(side), self.view(side.other()));
+        let (own, other) = (here.pairing(server)?, there.pairing(server));
+        let is_settled = |role: &str| role == "owner" || role == "follower";
+        if own.is_ending || !is_settled(&own.role) || other.is_none_or(|other| other.role == own.role) {
+            return Some(format!("{server} is {own:?}, and in the other region {other:?}"));
+        }
+        if own.follows() {
+            return None;
+        }
+        let (names, copies) = (here.copied_names(server), there.copied_names(server));
+        // A copy has an interim name while a database of the follower has its own.
+        let is_followed = |name: &&FullName| copies.contains(name) || there.id_of(name).is_some();
+        if names.len() != copies.len() || !names.iter().all(is_followed) {
+            return Some(format!("{names:?} are followed by {copies:?}"));
+        }
+        let is_seeded = |view: &RegionView, name: &FullName| {
+            let copies = view.databases.get(name).and_then(|listed| listed.copies.as_ref());
+            copies.is_none_or(|copies| copies.state == "streaming")
+        };
+        // Copies are seeded from the archive.
+        let mut unseeded = names.iter().filter(|name| !is_seeded(here, name) || !is_seeded(there, name));
+        unseeded
+            .next()
+            .filter(|_| !self.faults.any_store_fails())
+            .map(|name| format!("{name:?} is not streaming"))
+    }
+
+    fn pass_on_to(&mut self, side: RegionSide) -> anyhow::Result<()> {
+        let (here, there) = (self.view(side).clone(), self.view(side.other()).clone());
+        let followed = BTreeSet::from_iter(here.servers.keys().filter(|server| here.follows(server)));
+        self.expect_superseded_as_kept(side, &followed)?;
+        for server in &followed {
+            let owners = self.expected[side.other()].servers.get(*server).cloned().unwrap_or_default();
+            let own = self.expected[side].servers.entry((*server).clone()).or_default();
+            own.passwords.take_from(&owners.passwords);
+            own.settings.take_limits_of(&owners.settings);
+        }
+        let former = std::mem::take(&mut self.expected[side].copies);
+        let mut former =
+            BTreeMap::from_iter(former.into_iter().map(|(name, copy)| (copy.origin.clone(), (name, copy))));
+        let copied = followed.iter().flat_map(|server| there.copied_names(server));
+        for name in copied.filter(|name| is_drawn(name)) {
+            let Some(origin) = self.expected[side.other()].served.get(name).cloned() else { continue };
+            let earlier = former.remove(&origin).map(|(_, copy)| copy.database);
+            let database = self.copy_of(side, &origin, earlier.unwrap_or_default());
+            self.expected[side].copies.insert(name.clone(), ExpectedCopy { origin, database });
+        }
+        // The follower keeps the copy of a dropped database, under an id of its own.
+        for (origin, (name, copy)) in former {
+            let database = self.copy_of(side, &origin, copy.database);
+            if let Some((_, id)) = here.dropped.iter().find(|(dropped, _)| *dropped == name)
+                && !self.expected[side].dropped_ids.contains(id)
+            {
+                self.expected[side].databases.insert(id.clone(), database);
+            }
+        }
+        let region = &mut self.expected[side];
+        region.dropped_ids = here.dropped.iter().map(|(_, id)| id.clone()).collect();
+        // A follower forgets a server whose copies have ended.
+        let is_forgotten =
+            |server: &String| region.followed.contains(server) && !here.servers.contains_key(server);
+        region.servers.retain(|server, _| !is_forgotten(server));
+        region.followed = followed.into_iter().cloned().collect();
+        Ok(())
+    }
+
+    fn copy_of(&self, side: RegionSide, origin: &str, earlier: ExpectedDatabase) -> ExpectedDatabase {
+        let (original, mut settings) = (&self.expected[side.other()].databases[origin], earlier.settings);
+        settings.take_limits_of(&original.settings);
+        ExpectedDatabase { settings, ..original.clone() }
+    }
+
+    /// A region that was failed over no longer serves its databases with copies, and must keep their data.
+    fn expect_superseded_as_kept(
+        &mut self,
+        side: RegionSide,
+        followed: &BTreeSet<&String>,
+    ) -> anyhow::Result<()> {
+        let (view, region) = (&self.views[side as usize], &mut self.expected[side]);
+        let has_lost = |name: &FullName| followed.contains(&name.0) && !region.followed.contains(&name.0);
+        let superseded =
+            region.served.iter().filter(|(name, id)| has_lost(name) && view.id_of(name) != Some(id));
+        for (name, id) in Vec::from_iter(superseded.map(|(name, id)| (name.clone(), id.clone()))) {
+            let is_kept = view.dropped.iter().any(|(_, kept)| *kept == id);
+            OperatorCheck::Rows.require(is_kept, || format!("{} has not kept {name:?}", side.name()))?;
+            region.served.remove(&name);
+        }
+        Ok(())
+    }
+}
