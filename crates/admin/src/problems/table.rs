@@ -364,7 +364,7 @@ problems! {
         "If this lasts, look at `SHOW SLOTS` and `SHOW REPLICAS`.";
     ImportStalled = "import_stalled", Degraded, "import",
         "The import does not follow its source, which keeps WAL for it.",
-        "Find the cause with `SHOW LOG OF {target}`. Repair it, or repeat the import's command with --abort.";
+        "Find the cause with `SHOW LOG OF {target}`. Repair it, or repeat the import's command with --abort. If its source was dropped, run `DROP DATABASE {target} PURGE`.";
     Importing = "importing", Note, "open",
         "The database is being imported.",
         "Follow the import with `SHOW IMPORTS`.";

@@ -90,8 +90,15 @@ fn a_rehearsal_and_an_abort_leave_the_database_as_it_is() {
         ensure!(admin.rows("SHOW IMPORTS").await?.is_empty() && admin.rows("SHOW SLOTS").await?.is_empty());
         admin
             .until_row("SHOW SETTINGS OF demo.old", &[("setting", "logical"), ("value", "off")], GAP_LIMIT)
-            .await
-            .map(drop)
+            .await?;
+
+        // The original is dropped, and another database takes its name.
+        says(&quorate(cluster, &format!("{upgrade} --prepare")).await?, &["follows until"])?;
+        admin.run_operation("DROP DATABASE demo.old PURGE", OPERATION_LIMIT).await?;
+        database_of_15(cluster, "old").await?;
+        says(&quorate(cluster, &format!("{upgrade} --abort")).await?, &["no upgrade of it is under way"])?;
+        ensure!(admin.rows("SHOW IMPORTS").await?.is_empty(), "the copy is left");
+        Ok(())
     });
 }
 

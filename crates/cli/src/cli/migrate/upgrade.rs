@@ -12,6 +12,7 @@ use super::options::{ImportChoices, WorkArgs};
 use super::plan::{ImportPlan, MAINTENANCE, plan};
 use super::programs::{ClientPrograms, until_signal};
 use super::reader::with_named_reader;
+use super::session::DriverSession;
 use super::survey::{self, SourceServer};
 use super::target::{AccessArgs, TargetServer};
 use super::unprivileged::WorkDirectory;
@@ -21,6 +22,7 @@ use crate::failure::hinted;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate_model::map::MAX_NAME;
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 #[derive(Args)]
@@ -113,16 +115,8 @@ async fn upgrade(
         origin.roll_back(&control, copy, name).await?;
     }
     if args.abort || args.to == Some(from) {
-        for copy in
-            ["upgrade", "rehearsal"].map(|purpose| copy_name(purpose, name)).iter().filter(|_| !args.check)
-        {
-            match imports.contains_key(copy) {
-                true => origin.discard(&control, copy, name).await?,
-                false => origin.clean(&control, copy, name).await?,
-            }
-        }
         if !args.check {
-            origin.restore_unlogged(name).await?;
+            abort(&origin, &control, name, &imports).await?;
         }
         origin.drop_role(&control, &format!("/{name}")).await?;
         say(&format!("{} is PostgreSQL {from}, and no upgrade of it is under way.", args.database));
@@ -216,6 +210,29 @@ async fn upgrade(
     };
     say(&with_named_reader(login, &reader, work).await?);
     Ok(())
+}
+
+/// Drops the copies of this database, and all that their upgrades have made in it.
+async fn abort(
+    origin: &ImportSource<'_>,
+    control: &DriverSession,
+    name: &str,
+    imports: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
+    for copy in imports.keys() {
+        origin.discard(control, copy, name).await?;
+    }
+    let listed = origin.server.own_rows("SHOW IMPORTS").await?;
+    for copy in ["upgrade", "rehearsal"].map(|purpose| copy_name(purpose, name)) {
+        origin.clean(control, &copy, name).await?;
+        // A copy loses its original in a drop, a restore in place or a forced failover.
+        let mut orphans =
+            listed.iter().filter(|row| row.text("database") == copy && row.text("upgrades") == "-");
+        if orphans.any(|row| row.text("source").starts_with(name)) {
+            origin.server.operate(&format!("DROP DATABASE {} PURGE", origin.server.qualified(&copy))).await?;
+        }
+    }
+    origin.restore_unlogged(name).await
 }
 
 /// Roles and the server's settings need no copy.
