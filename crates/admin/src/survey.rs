@@ -123,7 +123,7 @@ pub fn of_dropped_archives(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
 pub fn of_short_copies(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
     let mut by_server = BTreeMap::<_, Vec<String>>::new();
     for sleeper in map.geo_servers().flat_map(|(server, _)| map.geo_databases(server.id)) {
-        // One that has no recorded end is being seeded, which has a problem of its own.
+        // Without a recorded end, its copies are being seeded or the link is down. Both are listed already.
         if matches!(map.copy_end(sleeper.id), Some(CopyEnd::Short { .. })) {
             by_server.entry(sleeper.server).or_default().push(format!("{} (asleep)", sleeper.name));
         }

@@ -56,6 +56,8 @@ pub struct Assignments {
     gap_since_ms: u64,
     /// How far this standby has come with log that the other one lacks.
     pub filling_from: Option<Lsn>,
+    /// In a following region: the highest position that a copy has reported.
+    pub best_copy: Option<Lsn>,
     holder: Option<ReplicaId>,
     handed_ms: u64,
     handovers: u32,
@@ -92,7 +94,7 @@ impl Assignments {
     /// A former primary's log may end within a record, and the next timeline then begins before that end.
     pub fn enter(&mut self, timeline: Timeline, start: Lsn) {
         if self.fork.is_none_or(|(known, _)| known < timeline) {
-            self.fork = Some((timeline, start));
+            (self.fork, self.best_copy) = (Some((timeline, start)), None);
             self.mark = self.mark.map(|mark| self.cut_at_fork(mark));
             self.waiting = self.waiting.map(|(goal, since_ms)| (goal.min(start), since_ms));
         }
@@ -124,6 +126,10 @@ impl Assignments {
             (mark.until_ms, self.handovers) = (mark.until_ms.max(since_ms), 0);
         }
         self.mark = Some(mark);
+    }
+
+    pub fn note_copy(&mut self, flushed: Option<Lsn>) {
+        self.best_copy = self.best_copy.max(flushed);
     }
 
     /// At the primary: a quorum has the log up to `quorum_end` now.

@@ -11,7 +11,7 @@ use quorate_model::settings::{Setting, TIER};
 use quorate_model::shared::CopyOnWrite;
 use quorate_model::{
     Database, DatabaseId, DatabaseOptions, Facts, PartitionMap, Server, ServerTravelPath, SettingOwner,
-    TlsRule, TravelPath,
+    SqlError, TlsRule, TravelPath,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,6 +42,9 @@ pub struct DatabaseDescription {
     /// The archive has every commit up to its end.
     #[serde(default)]
     pub is_complete: bool,
+    /// The region that owns the server, if the database is a copy of that region's. Since 0.10.
+    #[serde(default)]
+    pub follows: Option<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +127,7 @@ impl DatabaseDescription {
                 .collect(),
             ended_ms: None,
             is_complete: false,
+            follows: map.geo_of(database).filter(|_| database.is_following()).map(|geo| geo.region.clone()),
         })
     }
 
@@ -139,6 +143,17 @@ impl DatabaseDescription {
         let text =
             serde_json::to_vec_pretty(self).map_err(|error| ArchiveError::Source(error.to_string()))?;
         archive.describe(&self.name, &text, keys).await
+    }
+
+    /// For a restore from a follower's store by another cluster.
+    pub fn second_writer_warning(&self) -> Option<SqlError> {
+        let (region, name) = (self.follows.as_ref()?, format!("{}.{}", self.server.name, self.name));
+        let warning =
+            SqlError::warning(format!("this archive of {name} is that of a copy of region {region}"));
+        Some(
+            warning
+                .hint("If that region still serves the database, keep clients away from the restored one."),
+        )
     }
 
     pub fn former_server(&self) -> FormerServer {

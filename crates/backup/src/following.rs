@@ -1,5 +1,5 @@
-//! The archive of a database that another region owns. It goes on after a change of region, so its base backups are
-//! older than the promotion.
+//! A follower archives its copies. The same archive continues after a promotion, so the first commit after it already has a
+//! base backup.
 
 use crate::context::{BackupNode, CopyPosition, CopyPositions, KeptReplica, StoreLane};
 use crate::requests::Backups;
@@ -35,7 +35,7 @@ pub async fn check_fork(
     database: &Database,
     record: &ArchiveRecord,
 ) -> Result<(), String> {
-    // A forced failover begins the lineage anew.
+    // A forced failover empties the lineage, so its first entry is that promotion.
     let Some((promoted, present)) = database.lineage.first().zip(database.lineage.last()) else {
         return Ok(());
     };

@@ -29,10 +29,20 @@ fn quorum_end(node: &BackupNode, database: &Database) -> Option<Lsn> {
 
 /// How far the archive should be now.
 fn due_end(node: &BackupNode, kept: &KeptReplica, database: &Database) -> Option<Lsn> {
-    node.copy_position(kept, database).map(|copy| copy.flushed).or_else(|| quorum_end(node, database))
+    if !database.is_following() {
+        return quorum_end(node, database);
+    }
+    // The lead copy itself may be stalled, or not seeded yet.
+    let own = node.copy_position(kept, database).map(|copy| copy.flushed);
+    own.max(kept.roster.lock().best_copy)
 }
 
-pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<AssignmentAnswer, String> {
+/// `flushed` is the asker's position, if it is a copy of another region's database.
+pub async fn answer(
+    node: &BackupNode,
+    question: AssignmentQuestion,
+    flushed: Option<Lsn>,
+) -> Result<AssignmentAnswer, String> {
     let id = question.branch.0.database;
     let agent = &node.parts.agent;
     if node.map().databases.get(&id).is_some_and(Database::is_following) {
@@ -53,6 +63,7 @@ pub async fn answer(node: &BackupNode, question: AssignmentQuestion) -> Result<A
         (quorum_end(node, database).ok_or(MOVED)?, agent.followers(id))
     };
     let now_ms = unix_ms();
+    kept.roster.lock().follow(question.branch).note_copy(flushed);
     let due_end = due_end(node, &kept, database);
     let (mut answer, wants_sample) = {
         let (mut roster, follows) = (kept.roster.lock(), |replica| followers.contains(&replica));

@@ -40,6 +40,9 @@ quorate_transport::requests! {
         Statuses as GetArchiveStatuses -> Result<Vec<(DatabaseId, ArchiveStatus)>, String>,
         /// Whether the node finds this object in the store, and can write there.
         Probe { address: String, probe: Uuid } as ProbeStore -> Result<(), String>,
+        /// From a copy of another region's database to the lead copy's node, with how far it has flushed. Since 0.10.
+        CopyAssignment(question: AssignmentQuestion, flushed: Lsn)
+            as GetCopyAssignment -> Result<AssignmentAnswer, String>,
     }
 }
 

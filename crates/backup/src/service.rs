@@ -24,7 +24,10 @@ impl RequestHandler for BackupService {
         let node = &self.0;
         Ok(match request.into_incoming() {
             IncomingBackup::Assignment { question, reply } => {
-                reply.with(primary::answer(node, question).await)
+                reply.with(primary::answer(node, question, None).await)
+            }
+            IncomingBackup::CopyAssignment { question, flushed, reply } => {
+                reply.with(primary::answer(node, question, Some(flushed)).await)
             }
             IncomingBackup::Report { branch, outcome, proved_ms, reply } => {
                 primary::take_report(node, branch, outcome, proved_ms);

@@ -20,13 +20,15 @@ pub struct SharedArchive {
 }
 
 impl Backups {
-    /// `None` while the database has no archive.
+    /// `None` while the database has no archive, or one that may hold WAL that a forced failover has lost.
     pub fn shared_archive(
         &self,
         map: &PartitionMap,
         database: &Database,
     ) -> ArchiveResult<Option<SharedArchive>> {
-        let Some(record) = map.backups.written(database.id) else { return Ok(None) };
+        let Some(record) = map.backups.written(database.id).filter(|record| record.takes_wal()) else {
+            return Ok(None);
+        };
         let (store, branch) =
             (self.store(&record.place.address)?, branch_name(database.epoch.data_loss, record.unique));
         let path = self.0.archive_at(&record.place, StoreLane::Urgent)?.path(&branch);

@@ -4,7 +4,9 @@ use crate::assignment::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
 use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
 use crate::jobs::{Jobs, SurveyReason};
 use crate::opening::ArchiveLabel;
-use crate::requests::{AssignmentAnswer, AssignmentQuestion, GetAssignment, QUICK, ReportRound};
+use crate::requests::{
+    AssignmentAnswer, AssignmentQuestion, GetAssignment, GetCopyAssignment, QUICK, ReportRound,
+};
 use crate::restore_plan::shown;
 use crate::{metrics, summary};
 use chrono::TimeDelta;
@@ -94,7 +96,7 @@ impl BranchState {
     /// Forgets the positions of a former primary that lie behind the fork.
     fn enter(&mut self, kept: &KeptReplica, database: &Database) {
         let Some(present) = database.lineage.last() else {
-            // A follower has no lineage. Any promotion in this region is a fork, whichever number it chooses.
+            // A follower has no lineage. No promotion has this timeline, so the next one counts as a fork.
             self.timeline = Some(Timeline::default());
             return;
         };
@@ -181,8 +183,17 @@ impl Shipper {
             && (state.has_backlog || is_over(policy.rpo_ms))
             || state.sample.is_some();
         let is_relabelled = state.has_duty && state.label != Some(ArchiveLabel::of(&map, record));
-        let is_busy =
-            offer.is_some() || state.jobs.has_news() || state.works_without_duty() || state.has_failed;
+        // A forced failover can take a copy's WAL back. So a base backup is stored only while the lead copy's node
+        // confirms that there was none.
+        let must_confirm = database.is_following() && state.jobs.doing().is_some();
+        if must_confirm {
+            state.settled.send_replace(Lsn(0));
+        }
+        let is_busy = offer.is_some()
+            || must_confirm
+            || state.jobs.has_news()
+            || state.works_without_duty()
+            || state.has_failed;
         if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS.max(policy.rpo_ms))) {
             return again(TICK);
         }
@@ -352,7 +363,12 @@ impl BranchState {
         let (mark, has_sample) = (kept.roster.lock().follow(branch).mark, self.sample.is_some());
         let (question, began) =
             (AssignmentQuestion { branch, term, replica, mark, doing, has_sample }, Instant::now());
-        let answer = node.ask_primary(database.id, GetAssignment(question), QUICK).await?;
+        let answer = match node.copy_position(kept, database) {
+            Some(copy) => {
+                node.ask_primary(database.id, GetCopyAssignment(question, copy.flushed), QUICK).await?
+            }
+            None => node.ask_primary(database.id, GetAssignment(question), QUICK).await?,
+        };
         answer.mark.into_iter().for_each(|mark| kept.roster.lock().follow(branch).learn(mark, unix_ms()));
         (self.asked, self.has_duty, self.sample) =
             (Some(began), answer.has_duty, self.sample.or(answer.sample));

@@ -268,7 +268,7 @@ async fn ends_of_dropped(
         return BTreeMap::new();
     }
     let progress = gather(node, map, Some(server.id)).await;
-    // An election takes the best copy or both others.
+    // The second-best copy counts, because an undrop may have to do without the best.
     let end = |copy: &Database| Some((map.geo_id(copy), progress.ranked(copy).get(1)?.0.flushed));
     dropped.into_iter().filter_map(end).collect()
 }

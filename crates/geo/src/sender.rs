@@ -86,7 +86,7 @@ async fn sample(
     last.filter(|(_, of, _)| *of == term).map(|(.., sample)| sample)
 }
 
-/// Before a database sleeps, and while it does. After a failure the map only knows less.
+/// Before a database sleeps, and while it does. After an error, the map keeps the end that it had.
 pub async fn record_copies_end(node: &GeoNode, database: &Database) {
     let held = node.sent.lock().get(&database.id).and_then(|sent| sent.copies.lock().held());
     if let Some(command) = node.map().record_copies_end(database, held.map(|held| held.flushed)) {

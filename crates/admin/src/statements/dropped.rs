@@ -147,8 +147,9 @@ fn notice_of_copy(end: CopyEnd) -> SqlError {
     let copy = "this was a copy of the other region's database";
     match shortfall(end) {
         None => SqlError::notice(format!(
-            "{copy}; it has every commit, and the settings that had reached this region"
-        )),
+            "{copy}; it has every commit up to the drop, and the settings that had reached this region"
+        ))
+        .hint("If that region has undropped the database since, its later commits are only there."),
         Some(detail) => SqlError::warning(format!("{copy}, and may lack its last commits and settings"))
             .detail(detail)
             .hint("If SHOW DROPPED lists the database in that region, UNDROP there has all."),

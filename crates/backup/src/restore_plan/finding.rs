@@ -51,11 +51,9 @@ pub async fn find_source(
         let restore =
             backups.find(&foreign_sources(backups, request, foreign, &target).await?, &target).await?;
         warn_if_cut_short(notices, &restore);
-        return Ok(FoundSource {
-            description: backups.description(&restore.source).await?,
-            restore,
-            record: None,
-        });
+        let description = backups.description(&restore.source).await?;
+        notices.extend(description.second_writer_warning());
+        return Ok(FoundSource { description, restore, record: None });
     }
     let ids = archives_meant(map, request, &target)?;
     wait_until_finished(backups.0.parts.map.watch(), &ids, unix_ms).await;

@@ -125,7 +125,7 @@ impl PartitionMap {
     }
 
     fn is_new(&self, database: DatabaseId) -> bool {
-        self.has_flag(database, &IS_NEW)
+        self.has_flag(database, &IS_NEW) && !self.is_just_taken_over(database)
     }
 
     fn record_order(&mut self, order: AuditRecord) {

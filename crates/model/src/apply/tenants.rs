@@ -4,6 +4,7 @@ use super::names::check_database_name;
 use crate::access::{FormerPassword, Verifier};
 use crate::facts::travel::with_rule;
 use crate::objective::FACT_PREFIX;
+use crate::regions::servers::OFF;
 use crate::release::ReplayedFeature;
 use crate::settings::GEO;
 use crate::tenants::{
@@ -161,8 +162,12 @@ impl PartitionMap {
         // The follower turned `geo` off when it set its copy aside. At the owner, the database gets copies again.
         let is_owner = self.geo(kept.record.server).is_some_and(|geo| !geo.follows());
         let had_copies = kept.record.is_following() && !kept.is_surplus();
-        if is_owner && had_copies && self.supports_replayed(ReplayedFeature::Invariants) {
-            facts.remove(&format!("{FACT_PREFIX}{}", GEO.name));
+        let geo = format!("{FACT_PREFIX}{}", GEO.name);
+        if was_server_database && is_owner {
+            // A follower that runs 0.9 would seed it with the layout of an ordinary database.
+            facts.insert(geo, OFF.to_owned());
+        } else if is_owner && had_copies && self.supports_replayed(ReplayedFeature::Invariants) {
+            facts.remove(&geo);
         }
         self.database_facts.insert(id, facts);
         self.availability.add_database(id, now_ms);

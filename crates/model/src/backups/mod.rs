@@ -352,7 +352,7 @@ impl ArchiveRecord {
         !self.facts.contains_key(FORK)
     }
 
-    /// Only the latest fork can be checked.
+    /// A second failover before the check erases the history to compare with, so the archive then counts as diverged.
     pub(crate) fn note_fork(&mut self) {
         let state = if self.takes_wal() { FORK_UNCHECKED } else { FORK_DIVERGED };
         self.facts.insert(FORK.to_owned(), state.to_owned());

@@ -10,9 +10,9 @@ use crate::{Command, Database, DatabaseId, Facts, Lsn, PartitionMap};
 
 /// A fact of a dropped database, and of its dropped copy: the [`PartitionMap::geo_id`] that they shared.
 pub(crate) const SHARED_ID: &str = with_rule("end.geo_id");
-/// A fact of the same two: every acknowledged commit is before it.
+/// Of a dropped database and its dropped copy: every acknowledged commit is before this position.
 pub(crate) const COMMITS_END: FactKey<u64> = FactKey::for_database("end.commits");
-/// A fact of the same two, and of a sleeping database: an election among the copies has the WAL up to there.
+/// Of those, and of a sleeping database: at least two copies have the WAL up to this position.
 pub(crate) const COPIES_END: FactKey<u64> = FactKey::for_database("end.copies");
 
 /// How the copies of a stopped database compare with its commits.

@@ -22,7 +22,7 @@ impl PartitionMap {
         own
     }
 
-    /// Like [`TravelPath::carried`]. But while a node runs release 0.9, `apply` leaves rollbacks behind where that does.
+    /// Like [`TravelPath::carried`]. But while a node runs 0.9, upgrades and regions omit `rolled_back.*`, as 0.9 does.
     pub(crate) fn carried_by_all_nodes(&self, path: TravelPath, facts: Option<&Facts>) -> Facts {
         let mut carried = path.carried(facts);
         if matches!(path, TravelPath::Upgrade | TravelPath::Region)

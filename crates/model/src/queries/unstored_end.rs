@@ -83,7 +83,7 @@ impl PartitionMap {
         let archives = || self.backups.of(id).filter(|record| !record.is_deleting());
         let mut contents = archives().filter_map(|record| record.contents.as_ref());
         contents.find(|held| held.base.is_some() || held.from_ms.is_some())?;
-        // The owner stores the end. A copy may never have had it.
+        // A copy's archive may lack the last commits. That blocks no purge, because the owner archives them.
         if kept.record.is_following() {
             return Some(UnstoredEnd::Part);
         }

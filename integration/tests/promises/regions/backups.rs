@@ -121,3 +121,38 @@ fn an_archive_with_commits_that_a_forced_failover_lost_is_not_continued() {
         check_restore(regions, West, commit(regions, West, 3).await?, "1 3").await
     });
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_stalled_copy_does_not_stop_the_archive_and_a_restored_cluster_leaves_copies_out() {
+    with_regions(ClusterOptions::default(), async |regions| {
+        regions.copy_demo().await?;
+        let (east, west) = (regions.admin(East).await?, regions.admin(West).await?);
+        until_archived(regions, West, commit(regions, East, 1).await?).await?;
+        let archiver = async || backups::row(&west, DEMO_DATABASE).await?.text("archiver");
+        let (mut stalled, former) = (west.database(DEMO_DATABASE).await?.replicas, archiver().await?);
+        let lead = stalled[0].node.clone();
+        stalled.retain(|copy| copy.node == lead || copy.node == former);
+        let faults = stalled.iter().map(nemesis::stop_walreceiver).collect::<anyhow::Result<Vec<_>>>()?;
+        commit(regions, East, 2).await?;
+        wait::until("another copy archives", backups::ARCHIVE_LIMIT, async || {
+            let now = archiver().await?;
+            Ok(if now == lead || now == former { Err(now) } else { Ok(()) })
+        })
+        .await?;
+        ensure!(faults.iter().all(|fault| fault.broken().is_empty()), "a stalled copy has gone on");
+        faults.iter().try_for_each(nemesis::ProcessFault::undo)?;
+
+        let store = format!("FROM ARCHIVE '{}'", regions.cluster(West).demo_dir().join("archive").display());
+        let (_, refusal) = east.expect_error(&format!("RESTORE CLUSTER {store}")).await?;
+        ensure!(refusal.contains("RESTORE SERVER restores copies"), "{refusal}");
+        east.rows_within(&format!("EXPLAIN RESTORE DATABASE demo.app {store} TO demo.twin"), SETTLE_LIMIT)
+            .await?;
+        let notices = east.session.take_notices();
+        ensure!(
+            notices.iter().any(|notice| notice.message().contains("a copy of region east")),
+            "{notices:?}"
+        );
+        Ok(())
+    });
+}

@@ -77,7 +77,7 @@ impl<'a> ScrubPass<'a> {
     pub async fn compare_lengths(&mut self) -> Result<(), HostError> {
         let mut listings = BTreeMap::new();
         for replica in self.replicas() {
-            // A copy never catches up with another while the owner is away.
+            // Do not wait for a common position: without the owner, a copy that is behind stays behind.
             let after = if self.database.is_following() { Lsn(0) } else { self.wal_end().await? };
             if let Some(files) = self.ask_or_leave_out(replica, after, ListRelationFiles).await? {
                 listings.insert(replica, BTreeMap::from_iter(files));

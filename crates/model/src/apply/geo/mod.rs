@@ -479,7 +479,8 @@ impl PartitionMap {
     fn follow_on(&mut self, mut database: Database, stopped_ms: u64) -> Changed {
         let Phase::HandingOver { end } = database.phase else { return Ok(()) };
         if self.supports_replayed(ReplayedFeature::FollowerUpkeep) {
-            // The copies go on with the archive. They have no primary to check a fork against.
+            // The copies go on with the archive. If its fork is still unchecked, it counts as diverged, because only a
+            // primary can check it.
             for archive in Vec::from_iter(self.backups.of(database.id).map(|record| record.id)) {
                 self.archive_mut(archive).into_iter().for_each(|record| record.note_fork_check(false));
             }

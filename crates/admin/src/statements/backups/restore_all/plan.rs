@@ -33,7 +33,10 @@ pub async fn plan(
     let written = BTreeSet::from_iter(written.map(|record| &record.place.folder));
     stored.retain(|archive| !written.contains(&archive.source.place.folder));
 
-    let (due, mut items) = choose(&stored, target)?;
+    let (due, mut items) = choose(&stored, target, server.is_some())?;
+    if let Some(warning) = due.iter().find_map(|all| all[0].description.second_writer_warning()) {
+        session.send_notice(warning).await;
+    }
     restore_shared_settings(session, &due, &archive.address, server.is_none()).await;
     items.extend((1..).zip(&due).map(|(rank, archives)| item_of(archives, rank)));
     let mut items = BTreeMap::from_iter(items.into_iter().map(|item| (name_of(&item), item)));
@@ -50,10 +53,13 @@ pub async fn plan(
 /// The archives of one database's name, the best first. There is at least one.
 type Candidates<'a> = Vec<&'a StoredArchive>;
 
-/// Returns what is to be restored, in order, and the items of the names whose archives have all ended.
+/// Returns what is to be restored, in order, and the items of the names that are left out.
+///
+/// Another region may still serve the databases that the lost cluster followed, so they take `includes_copies`.
 fn choose<'a>(
     stored: &'a [StoredArchive],
     target: &RestoreTarget,
+    includes_copies: bool,
 ) -> Result<(Vec<Candidates<'a>>, Vec<JobItem>), SqlError> {
     let mut by_name = BTreeMap::<_, Vec<_>>::new();
     for archive in stored {
@@ -63,24 +69,33 @@ fn choose<'a>(
     let mut excluded = Vec::new();
     for all in by_name.values() {
         let mut current = current_at(all, target);
-        if current.is_empty() {
-            let ended_ms = all.iter().filter_map(|archive| archive.description.ended_ms).max();
-            let detail =
-                ended_ms.map(|ms| format!("dropped or no longer archived there since {}", shown(at_ms(ms))));
-            excluded.push(JobItem {
-                state: JobItemState::Excluded,
-                detail,
-                folders: Vec::new(),
-                ..item_of(all, 0)
-            });
-        } else {
-            current.sort_by_key(|archive| archive.description.ended_ms.map(Reverse));
-            due.push(current);
-        }
+        current.sort_by_key(|archive| archive.description.ended_ms.map(Reverse));
+        let detail = match current.first().map(|best| best.description.follows.as_ref()) {
+            Some(Some(region)) if !includes_copies => {
+                Some(format!("a copy of region {region}; if that is lost too, run RESTORE SERVER"))
+            }
+            Some(_) => {
+                due.push(current);
+                continue;
+            }
+            None => {
+                let ended_ms = all.iter().filter_map(|archive| archive.description.ended_ms).max();
+                ended_ms.map(|ms| format!("dropped or no longer archived there since {}", shown(at_ms(ms))))
+            }
+        };
+        excluded.push(JobItem {
+            state: JobItemState::Excluded,
+            detail,
+            folders: Vec::new(),
+            ..item_of(all, 0)
+        });
     }
     if due.is_empty() {
-        return Err(SqlError::unknown_database("every archive in the store has ended, or is written by this cluster")
-            .hint("SHOW RESTORE POINTS FROM ARCHIVE lists what it holds. AS OF a time before their end restores ended archives."));
+        let text = "every archive in the store has ended, is a copy of another region's, or is written by this cluster";
+        return Err(SqlError::unknown_database(text).hint(
+            "SHOW RESTORE POINTS FROM ARCHIVE lists what it holds. AS OF a time before their end restores ended archives, \
+             and RESTORE SERVER restores copies.",
+        ));
     }
     source::check_one_cluster(due.iter().flatten().copied())?;
     // A server's first database creates the server, so it should have the newest roles.
