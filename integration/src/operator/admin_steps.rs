@@ -73,37 +73,42 @@ impl ClusterPair {
             UndoRestore => Some(self.wait_for_new(side, &target).await?),
             _ => source_id,
         };
-        let region = &mut self.expected[side];
-        let source = match &source_id {
+        let region = &self.expected[side];
+        let source = match source_id.as_ref().or(region.served.get(&name)) {
             Some(id) => region.databases.get(id).cloned(),
-            None => region.named(&name).cloned(),
+            None => Some(self.expected_of_copy(side, &name)),
         };
         let mut expected = source.unwrap_or_else(ExpectedDatabase::unknown);
-        if reply.warnings.iter().any(|warning| !warning.contains("unlogged")) {
-            expected = ExpectedDatabase::unknown();
-        }
+        reply.warnings.iter().for_each(|warning| expected.excuse(warning));
         if step.action == Drill {
             expected = self.expected_drill(side, &name);
         }
         if replaces {
             self.finish_operations().await?;
         }
+        let server_at_drop = expected.server_at_drop.take();
         self.expect_new(side, target, expected).await?;
-        self.adopt_restored_server(side, step).await
+        self.expect_restored_server(side, step, server_at_drop).await
     }
 
-    /// A restore that has created the server gives it the roles and settings of the archive's time.
-    async fn adopt_restored_server(&mut self, side: RegionSide, step: &OperatorStep) -> StepResult {
+    /// A restore that has created the server gives it the passwords and settings of the database's drop.
+    async fn expect_restored_server(
+        &mut self,
+        side: RegionSide,
+        step: &OperatorStep,
+        at_drop: Option<ExpectedServer>,
+    ) -> StepResult {
         if self.expected[side].servers.contains_key(&step.server) {
             return Ok(());
         }
         self.finish_operations().await?;
-        let password = password_of(step);
-        self.send_as_operator(side, &format!("ALTER SERVER {} PASSWORD '{password}'", step.server)).await?;
-        let mut server =
-            ExpectedServer { settings: ExpectedSettings::unknown(), ..ExpectedServer::default() };
-        server.passwords.set(TENANT_ADMIN, Some(password));
-        self.expected[side].servers.insert(step.server.clone(), server);
+        let is_known = at_drop.is_some();
+        let unknown =
+            || ExpectedServer { settings: ExpectedSettings::unknown(), ..ExpectedServer::default() };
+        self.expected[side].servers.insert(step.server.clone(), at_drop.unwrap_or_else(unknown));
+        if !is_known {
+            self.run_as_operator(side, &OperatorStep { action: SetServerPassword, ..step.clone() }).await?;
+        }
         Ok(())
     }
 
@@ -128,7 +133,7 @@ impl ClusterPair {
         if output.success { Ok(()) } else { Err(StepOutcome::skipped(&said)) }
     }
 
-    /// While `SHOW BACKUPS` says ok, a restore may be refused only for its name, for room, or for a closed server.
+    /// While `SHOW BACKUPS` says ok, a restore may be refused only for its name, for room, or for its server's owner.
     fn check_backups_worked(
         &self,
         side: RegionSide,
@@ -141,7 +146,9 @@ impl ClusterPair {
         let is_excused = ["42P04", "53000", "53400"].contains(&refusal.code.as_str())
             || view.is_closed(&name.0)
             || view.follows(&name.0) && refusal.code == "55000"
-            || self.faults.store_fails(side);
+            || self.faults.store_has_just_failed(side)
+            // A sleeper does not try its store at all.
+            || self.faults.store_fails(side) && view.databases.get(name).is_some_and(|of| of.is_asleep());
         Ok(OperatorCheck::RestoreWorks.require(!is_ok || is_excused, || refusal.text.clone())?)
     }
 
@@ -169,7 +176,7 @@ impl ClusterPair {
         let former = self.expected[side].served.get(name);
         wait::until(&format!("{} lists a new {name:?}", side.name()), STEP_LIMIT, async || {
             let view = RegionView::read(&self.regions.admin(side).await?).await?;
-            Ok(view.id_of(name).filter(|id| Some(*id) != former).cloned().ok_or(view.databases))
+            Ok(view.served_id(name).filter(|id| Some(*id) != former).cloned().ok_or(view.databases))
         })
         .await
     }

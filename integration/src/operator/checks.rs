@@ -195,8 +195,11 @@ impl ClusterPair {
             step.action,
             SetServerPassword | SetOwnPassword | CreateRole | SetRolePassword | DropRole
         );
-        let restores = matches!(step.action, Undrop | RestoreInPlace | UndoRestore | FinishUpgrade);
-        if !(sets || restores || matches!(step.action, Switch | Force | Wake | Insert)) {
+        let restores =
+            matches!(step.action, Restore | RestoreInPlace | RestoreDropped | UndoRestore | Undrop);
+        let opens =
+            matches!(step.action, Drill | CopyAsTenant | FinishUpgrade | Switch | Force | Wake | Insert);
+        if !(sets || restores || opens) {
             return Ok(());
         }
         for side in self.faults.running_regions() {

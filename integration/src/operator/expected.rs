@@ -26,7 +26,6 @@ pub struct ExpectedRegion {
     /// This and the following are as of the last time that the regions agreed.
     pub copies: BTreeMap<FullName, ExpectedCopy>,
     pub followed: BTreeSet<String>,
-    pub dropped_ids: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -43,10 +42,13 @@ pub struct ExpectedDatabase {
     pub depends_on_role: bool,
     /// Whether its role `web` may differ from the server's, as the manual allows for a drill.
     pub has_own_role: bool,
+    /// `None` unless a statement has dropped it in this region.
+    pub server_at_drop: Option<ExpectedServer>,
 }
 
 #[derive(Clone, Debug)]
 pub struct ExpectedCopy {
+    pub id: String,
     /// The database's id in the other region.
     pub origin: String,
     pub database: ExpectedDatabase,
@@ -73,7 +75,11 @@ impl ExpectedRegion {
     }
 
     pub fn drop_database(&mut self, name: &FullName) {
-        self.last_dropped.extend(self.served.remove_entry(name));
+        let Some(id) = self.served.remove(name) else { return };
+        if let Some(database) = self.databases.get_mut(&id) {
+            database.server_at_drop = self.servers.get(&name.0).cloned();
+        }
+        self.last_dropped.insert(name.clone(), id);
     }
 
     /// A database can be altered until its drop has ended.
@@ -94,14 +100,24 @@ impl ExpectedRegion {
 }
 
 impl ExpectedDatabase {
-    /// After a warning, a database is expected to have what it has.
+    /// For data whose history no step has seen. It is expected to keep what it has.
     pub fn unknown() -> ExpectedDatabase {
-        ExpectedDatabase {
-            rows: ExpectedRows { is_unknown: true, ..ExpectedRows::default() },
-            settings: ExpectedSettings::unknown(),
-            depends_on_role: false,
-            has_own_role: true,
+        let mut unknown = ExpectedDatabase::default();
+        ["commits", "settings", "roles"].into_iter().for_each(|topic| unknown.excuse(topic));
+        unknown
+    }
+
+    /// Expects nothing more of what a statement has warned of.
+    pub fn excuse(&mut self, warning: &str) {
+        let mentions = |words: &[&str]| words.iter().any(|word| warning.contains(word));
+        if mentions(&["commits", "archive ends"]) {
+            self.rows = ExpectedRows { is_unknown: true, ..ExpectedRows::default() };
         }
+        if mentions(&["settings", "limits", "tier"]) {
+            self.settings = ExpectedSettings::unknown();
+            self.server_at_drop.iter_mut().for_each(|server| server.settings = ExpectedSettings::unknown());
+        }
+        self.has_own_role |= mentions(&["roles"]);
     }
 }
 

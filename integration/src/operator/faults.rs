@@ -8,12 +8,17 @@ use crate::{AdminClient, nemesis, wait};
 use anyhow::ensure;
 use quorate_operator::{OperatorAction, OperatorStep};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::time::{Duration, Instant};
+
+/// An idle database writes to its archive once a minute, and only then notices that the store fails.
+const STORE_NOTICE_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub struct ActiveFaults {
     is_cut: bool,
     lost: Option<RegionSide>,
-    failing_stores: [bool; 2],
+    /// Since when each store fails.
+    failing_stores: [Option<Instant>; 2],
 }
 
 impl ActiveFaults {
@@ -26,11 +31,15 @@ impl ActiveFaults {
     }
 
     pub fn store_fails(&self, side: RegionSide) -> bool {
-        self.failing_stores[side as usize]
+        self.failing_stores[side as usize].is_some()
+    }
+
+    pub fn store_has_just_failed(&self, side: RegionSide) -> bool {
+        self.failing_stores[side as usize].is_some_and(|since| since.elapsed() < STORE_NOTICE_LIMIT)
     }
 
     pub fn any_store_fails(&self) -> bool {
-        self.failing_stores.contains(&true)
+        self.failing_stores.iter().any(Option::is_some)
     }
 
     pub fn running_regions(&self) -> Vec<RegionSide> {
@@ -95,9 +104,9 @@ impl ClusterPair {
                 std::fs::write(&other, "")?;
             }
             renameat_with(CWD, &folder, CWD, &other, RenameFlags::EXCHANGE)?;
+            self.faults.failing_stores[side as usize] = fails.then(Instant::now);
         }
         ensure!(folder.is_file() == fails, "the store has not changed");
-        self.faults.failing_stores[side as usize] = fails;
         Ok(())
     }
 }

@@ -1,11 +1,12 @@
 //! The end of each sequence: the faults end, and the operator does what the status advises.
 
 use super::sessions::StepOutcome;
+use super::view::full_name;
 use super::{ClusterPair, STEP_LIMIT};
 use crate::admin::AdminRow;
 use crate::regions::RegionSide::{self, East, West};
 use crate::regions::has;
-use quorate_operator::OperatorAction::{BackUp, CreateTier, Rename, ResetServerCpuMax};
+use quorate_operator::OperatorAction::{BackUp, CreateTier, DropAndPurge, Rename, ResetServerCpuMax};
 use quorate_operator::{OperatorCheck, OperatorStep};
 use std::time::{Duration, Instant};
 
@@ -21,10 +22,17 @@ impl ClusterPair {
         self.settle().await?;
         let (mut repairs, mut last_repair) = (0, Instant::now());
         while let Some(problems) = self.problems().await? {
-            OperatorCheck::Recovery
-                .require(repairs < MAX_REPAIRS && last_repair.elapsed() < STEP_LIMIT, || {
-                    format!("the status keeps {problems:?}")
-                })?;
+            OperatorCheck::Recovery.require(
+                repairs < MAX_REPAIRS && last_repair.elapsed() < STEP_LIMIT,
+                || {
+                    let text = |(side, row): &(RegionSide, AdminRow)| {
+                        let [name, detail] =
+                            ["name", "detail"].map(|column| row.text(column).unwrap_or_default());
+                        format!("in {}, {name}: {detail}", side.name())
+                    };
+                    format!("the status keeps {:?}", Vec::from_iter(problems.iter().map(text)))
+                },
+            )?;
             tokio::time::sleep(PAUSE).await;
             for (side, problem) in &problems {
                 if self.follow_advice(*side, problem, repairs).await? {
@@ -74,6 +82,10 @@ impl ClusterPair {
             "archive_gap_stays" | "base_backup_failed" => (side, step(BackUp)),
             "import_stalled" => {
                 let original = database.trim_start_matches("upgrade-");
+                if self.view(side).served_id(&full_name(server, original)).is_none() {
+                    let quoted = OperatorStep::new(DropAndPurge, server, &format!("\"{database}\""));
+                    return self.run_in(side, &quoted).await;
+                }
                 let command = format!("upgrade-database {server}.{original} --abort");
                 self.transcript.push(format!("{}: {command}", side.name()));
                 return match self.run_upgrade_command(side, &command).await {

@@ -3,11 +3,11 @@
 use super::ClusterPair;
 use super::expected::{ExpectedCopy, ExpectedDatabase, ExpectedSettings};
 use super::sessions::{StepOutcome, StepResult};
-use super::view::{FullName, full_name, is_drawn};
+use super::view::{FullName, ListedDatabase, full_name, is_drawn};
 use crate::regions::{RegionSide, has, whole_until};
 use anyhow::Context;
 use quorate_operator::{OperatorCheck, OperatorStep};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::UNIX_EPOCH;
 
 impl ClusterPair {
@@ -33,13 +33,15 @@ impl ClusterPair {
             self.expect_new(side.other(), name.clone(), ExpectedDatabase { settings, ..former.clone() })
                 .await?;
             let origin = self.expected[side.other()].served[&name].clone();
-            self.expected[side].copies.insert(name, ExpectedCopy { origin, database: former });
+            self.expected[side].copies.insert(name, ExpectedCopy { id, origin, database: former });
         }
         Ok(())
     }
 
     pub(super) async fn force(&mut self, side: RegionSide, step: &OperatorStep) -> StepResult {
         let followed = self.view(side).follows(&step.server);
+        let listed = self.view(side).databases.iter();
+        let promises = BTreeMap::from_iter(listed.map(|(name, of)| (name.clone(), of.whole_until())));
         let reply = self.send_as_operator(side, &step.text("")).await?;
         // A former owner that was closed opens its own databases.
         if !followed {
@@ -63,8 +65,9 @@ impl ClusterPair {
             let name = full_name(&step.server, &row.text("database")?);
             unannounced.remove(&name);
             if !has(row, &[("state", "lost")]) && is_drawn(&name) {
-                let mut expected = self.expected_at_failover(side, &name);
-                expected.rows.whole_until(whole_until(row).unwrap_or(UNIX_EPOCH));
+                let mut expected = self.expected_of_copy(side, &name);
+                let promised = whole_until(row).max(promises.get(&name).copied().flatten());
+                expected.rows.whole_until(promised.unwrap_or(UNIX_EPOCH));
                 self.expect_new(side, name, expected).await?;
             }
         }
@@ -74,7 +77,7 @@ impl ClusterPair {
     }
 
     /// The copy with the rows that its owner has committed by now, and the settings that have arrived.
-    fn expected_at_failover(&self, side: RegionSide, name: &FullName) -> ExpectedDatabase {
+    pub(super) fn expected_of_copy(&self, side: RegionSide, name: &FullName) -> ExpectedDatabase {
         let Some(copy) = self.expected[side].copies.get(name) else { return ExpectedDatabase::unknown() };
         let rows = self.expected[side.other()].databases[&copy.origin].rows.clone();
         ExpectedDatabase { rows, ..copy.database.clone() }
@@ -82,9 +85,9 @@ impl ClusterPair {
 
     /// A drill has what `SHOW GEO` has promised for its copy.
     pub(super) fn expected_drill(&self, side: RegionSide, name: &FullName) -> ExpectedDatabase {
-        let mut expected = self.expected_at_failover(side, name);
-        let copies = self.view(side).databases.get(name).and_then(|listed| listed.copies.as_ref());
-        expected.rows.whole_until(copies.and_then(|copies| copies.whole_until).unwrap_or(UNIX_EPOCH));
+        let mut expected = self.expected_of_copy(side, name);
+        let promised = self.view(side).databases.get(name).and_then(ListedDatabase::whole_until);
+        expected.rows.whole_until(promised.unwrap_or(UNIX_EPOCH));
         ExpectedDatabase { settings: ExpectedSettings::default(), ..expected }
     }
 }

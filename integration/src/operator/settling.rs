@@ -1,13 +1,13 @@
 //! Waits until a step's work has ended and the regions agree, and passes the owners' expectations on to the followers.
 
 use super::expected::{ExpectedCopy, ExpectedDatabase};
-use super::view::{FullName, RegionView, is_drawn};
+use super::view::{FullName, RegionView};
 use super::{ClusterPair, PendingOperation, STEP_LIMIT};
 use crate::regions::RegionPair;
 use crate::regions::RegionSide::{self, East, West};
 use crate::wait;
 use quorate_operator::OperatorCheck;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 impl ClusterPair {
     pub(super) async fn finish_operations(&mut self) -> anyhow::Result<()> {
@@ -63,7 +63,7 @@ impl ClusterPair {
         }
         let (names, copies) = (here.copied_names(server), there.copied_names(server));
         // A copy has an interim name while a database of the follower has its own.
-        let is_followed = |name: &&FullName| copies.contains(name) || there.id_of(name).is_some();
+        let is_followed = |name: &&FullName| copies.contains(name) || there.served_id(name).is_some();
         if names.len() != copies.len() || !names.iter().all(is_followed) {
             return Some(format!("{names:?} are followed by {copies:?}"));
         }
@@ -89,27 +89,21 @@ impl ClusterPair {
             own.passwords.take_from(&owners.passwords);
             own.settings.take_limits_of(&owners.settings);
         }
-        let former = std::mem::take(&mut self.expected[side].copies);
-        let mut former =
-            BTreeMap::from_iter(former.into_iter().map(|(name, copy)| (copy.origin.clone(), (name, copy))));
-        let copied = followed.iter().flat_map(|server| there.copied_names(server));
-        for name in copied.filter(|name| is_drawn(name)) {
-            let Some(origin) = self.expected[side.other()].served.get(name).cloned() else { continue };
-            let earlier = former.remove(&origin).map(|(_, copy)| copy.database);
-            let database = self.copy_of(side, &origin, earlier.unwrap_or_default());
-            self.expected[side].copies.insert(name.clone(), ExpectedCopy { origin, database });
+        // A copy that has been dropped or deleted since can still be opened, by its id.
+        for copy in std::mem::take(&mut self.expected[side].copies).into_values() {
+            let database = self.copy_of(side, &copy.origin, copy.database);
+            self.expected[side].databases.insert(copy.id, database);
         }
-        // The follower keeps the copy of a dropped database, under an id of its own.
-        for (origin, (name, copy)) in former {
-            let database = self.copy_of(side, &origin, copy.database);
-            if let Some((_, id)) = here.dropped.iter().find(|(dropped, _)| *dropped == name)
-                && !self.expected[side].dropped_ids.contains(id)
-            {
-                self.expected[side].databases.insert(id.clone(), database);
-            }
+        for name in followed.iter().flat_map(|server| there.copied_names(server)) {
+            let Some(origin) = self.expected[side.other()].served.get(name).cloned() else { continue };
+            let Some(id) = here.id_of(name).filter(|_| here.served_id(name).is_none()).cloned() else {
+                continue;
+            };
+            let earlier = self.expected[side].databases.get(&id).cloned().unwrap_or_default();
+            let database = self.copy_of(side, &origin, earlier);
+            self.expected[side].copies.insert(name.clone(), ExpectedCopy { id, origin, database });
         }
         let region = &mut self.expected[side];
-        region.dropped_ids = here.dropped.iter().map(|(_, id)| id.clone()).collect();
         // A follower forgets a server whose copies have ended.
         let is_forgotten =
             |server: &String| region.followed.contains(server) && !here.servers.contains_key(server);
@@ -121,7 +115,7 @@ impl ClusterPair {
     fn copy_of(&self, side: RegionSide, origin: &str, earlier: ExpectedDatabase) -> ExpectedDatabase {
         let (original, mut settings) = (&self.expected[side.other()].databases[origin], earlier.settings);
         settings.take_limits_of(&original.settings);
-        ExpectedDatabase { settings, ..original.clone() }
+        ExpectedDatabase { settings, server_at_drop: None, ..original.clone() }
     }
 
     /// A region that was failed over no longer serves its databases with copies, and must keep their data.
@@ -133,7 +127,7 @@ impl ClusterPair {
         let (view, region) = (&self.views[side as usize], &mut self.expected[side]);
         let has_lost = |name: &FullName| followed.contains(&name.0) && !region.followed.contains(&name.0);
         let superseded =
-            region.served.iter().filter(|(name, id)| has_lost(name) && view.id_of(name) != Some(id));
+            region.served.iter().filter(|(name, id)| has_lost(name) && view.served_id(name) != Some(id));
         for (name, id) in Vec::from_iter(superseded.map(|(name, id)| (name.clone(), id.clone()))) {
             let is_kept = view.dropped.iter().any(|(_, kept)| *kept == id);
             OperatorCheck::Rows.require(is_kept, || format!("{} has not kept {name:?}", side.name()))?;

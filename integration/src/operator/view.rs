@@ -44,7 +44,7 @@ impl ServerPairing {
 pub struct ListedDatabase {
     pub phase: String,
     pub major: Option<u32>,
-    /// `None` for a copy, and while it is being dropped.
+    /// `None` while it is being dropped.
     pub id: Option<String>,
     /// Its state in `SHOW BACKUPS`.
     pub backups: String,
@@ -61,6 +61,10 @@ pub struct ListedCopies {
 impl ListedDatabase {
     pub fn is_asleep(&self) -> bool {
         self.phase == "asleep"
+    }
+
+    pub fn whole_until(&self) -> Option<SystemTime> {
+        self.copies.as_ref()?.whole_until
     }
 
     pub fn is_at_rest(&self) -> bool {
@@ -150,9 +154,14 @@ impl RegionView {
         self.databases.get(name)?.id.as_ref()
     }
 
+    /// `None` for a copy.
+    pub fn served_id(&self, name: &FullName) -> Option<&String> {
+        self.id_of(name).filter(|_| self.databases[name].phase != "following")
+    }
+
     /// The databases that are no copies, with their ids.
     pub fn served(&self) -> impl Iterator<Item = (&FullName, &String)> {
-        self.databases.iter().filter_map(|(name, listed)| Some((name, listed.id.as_ref()?)))
+        self.databases.keys().filter_map(|name| Some((name, self.served_id(name)?)))
     }
 
     /// The names of a server's databases that both regions have.
