@@ -131,19 +131,22 @@ fn a_stalled_copy_does_not_stop_the_archive_and_a_restored_cluster_leaves_copies
         until_archived(regions, West, commit(regions, East, 1).await?).await?;
         let archiver = async || backups::row(&west, DEMO_DATABASE).await?.text("archiver");
         let (mut stalled, former) = (west.database(DEMO_DATABASE).await?.replicas, archiver().await?);
-        let lead = stalled[0].node.clone();
-        stalled.retain(|copy| copy.node == lead || copy.node == former);
+        // Neither the archiver is spared, nor the first copy, which leads.
+        let spared = stalled.iter().rposition(|copy| copy.node != former).context("no archiver")?;
+        let spared = stalled.remove(spared).node;
         let faults = stalled.iter().map(nemesis::stop_walreceiver).collect::<anyhow::Result<Vec<_>>>()?;
         commit(regions, East, 2).await?;
         wait::until("another copy archives", backups::ARCHIVE_LIMIT, async || {
             let now = archiver().await?;
-            Ok(if now == lead || now == former { Err(now) } else { Ok(()) })
+            Ok(if now == spared { Ok(()) } else { Err(now) })
         })
         .await?;
         ensure!(faults.iter().all(|fault| fault.broken().is_empty()), "a stalled copy has gone on");
         faults.iter().try_for_each(nemesis::ProcessFault::undo)?;
 
-        let store = format!("FROM ARCHIVE '{}'", regions.cluster(West).demo_dir().join("archive").display());
+        let demo = regions.cluster(West).demo_dir();
+        let key = std::fs::read_to_string(demo.join("recovery.key"))?;
+        let store = format!("FROM ARCHIVE '{}' RECOVERY KEY '{key}'", demo.join("archive").display());
         let (_, refusal) = east.expect_error(&format!("RESTORE CLUSTER {store}")).await?;
         ensure!(refusal.contains("RESTORE SERVER restores copies"), "{refusal}");
         east.rows_within(&format!("EXPLAIN RESTORE DATABASE demo.app {store} TO demo.twin"), SETTLE_LIMIT)
