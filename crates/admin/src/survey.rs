@@ -124,7 +124,7 @@ pub fn of_short_copies(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
     let mut by_server = BTreeMap::<_, Vec<String>>::new();
     for sleeper in map.geo_servers().flat_map(|(server, _)| map.geo_databases(server.id)) {
         // Without a recorded end, its copies are being seeded or the link is down. Both are listed already.
-        if matches!(map.copy_end(sleeper.id), Some(CopyEnd::Short { .. })) {
+        if matches!(map.copy_end(sleeper.id), Some(CopyEnd::Short { .. } | CopyEnd::Empty)) {
             by_server.entry(sleeper.server).or_default().push(format!("{} (asleep)", sleeper.name));
         }
     }
@@ -132,7 +132,7 @@ pub fn of_short_copies(map: &PartitionMap, now_ms: u64) -> Vec<Problem> {
         let Database { id, server, name, .. } = &kept.record;
         let is_short = match map.copy_end(*id) {
             None | Some(CopyEnd::Complete) => false,
-            Some(CopyEnd::Short { .. }) => true,
+            Some(CopyEnd::Short { .. } | CopyEnd::Empty) => true,
             Some(CopyEnd::Unknown) => now_ms >= kept.at_ms + ENDS_WAIT_MS,
         };
         if is_short {

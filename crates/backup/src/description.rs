@@ -131,6 +131,30 @@ impl DatabaseDescription {
         })
     }
 
+    /// Takes over what has changed since a dropped database's archive was last written: its settings at the drop, and its
+    /// server as it is now.
+    pub fn refresh_dropped(&mut self, map: &PartitionMap) {
+        let Some(server) = map.servers.get(&self.server.id).filter(|_| self.is_of_cluster(map)) else {
+            return;
+        };
+        self.server = server.clone();
+        self.tls = map.access.tls.get(&server.id).copied();
+        self.roles = map.tenants.roles.get(&server.id).cloned().unwrap_or_default();
+        // A dropped copy has `geo = 'off'`, which its database had not.
+        if let Some(kept) = map.tenants.dropped.get(&self.id).filter(|kept| !kept.record.is_following()) {
+            self.settings = kept.facts.clone();
+            self.settings.retain(|name, _| is_setting(name));
+        }
+        if let Some(inherited) = &mut self.inherited {
+            let owner = SettingOwner::Server(server);
+            inherited.server = OwnSettings::of(map, owner).carried(ServerTravelPath::Restore);
+            let tier = map.own_setting(owner, &TIER).filter(|name| map.objectives.tiers.contains_key(name));
+            inherited
+                .tiers
+                .extend(tier.map(|name| (name.clone(), OwnSettings::of(map, SettingOwner::Tier(&name)))));
+        }
+    }
+
     pub async fn read(archive: &Archive, keys: Option<&Keyring>) -> ArchiveResult<DatabaseDescription> {
         let object = archive.path(ABOUT);
         let about = archive.about_file().await?.ok_or_else(|| ArchiveError::Missing(object.clone()))?;
@@ -145,9 +169,10 @@ impl DatabaseDescription {
         archive.describe(&self.name, &text, keys).await
     }
 
-    /// For a restore from a follower's store by another cluster.
+    /// For a restore of a follower's archive that the other region will not hear of.
     pub fn second_writer_warning(&self) -> Option<SqlError> {
-        let (region, name) = (self.follows.as_ref()?, format!("{}.{}", self.server.name, self.name));
+        let region = self.follows.as_ref()?;
+        let name = format!("{}.{}", self.server.name, self.name);
         let warning =
             SqlError::warning(format!("this archive of {name} is that of a copy of region {region}"));
         Some(

@@ -41,7 +41,8 @@ pub async fn check_fork(
     };
     let compare = async {
         let Some(catalogue) = stored(node, database, record).await? else { return Ok(true) };
-        let (wal, segments, timeline) = (kept.instance.paths().wal(), catalogue.segments, present.timeline);
+        let wal = kept.instance.paths().wal();
+        let (segments, timeline) = (catalogue.segments, present.timeline);
         let log = quorate_tasks::spawn_blocking(move || LocalLog::open(wal, segments, timeline)).await;
         let log = log.map_err(|error| ArchiveError::Source(error.to_string()))??;
         // The promotion may have chosen a number that the lost region had used.

@@ -1,15 +1,23 @@
 //! Opens the branch that a database writes, with all that a cluster without this map would need beside it.
 
-use crate::context::{BackupNode, StoreLane};
+use crate::context::{BackupNode, StoreLane, shortened};
 use crate::description::DatabaseDescription;
+use crate::requests::Backups;
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
 use quorate_archive::archive::{Archive, branch_name, folder_of};
 use quorate_archive::branch::{Branch, BranchFacts};
 use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::keys::Keyring;
 use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, WrappedKeys};
-use quorate_model::{Database, Lsn, PartitionMap};
+use quorate_model::{Database, Lsn, PartitionMap, ServerId};
 use quorate_reconfig_agent::instance::{Instance, LogIdentity};
+use std::time::Duration;
+use tokio::time::timeout;
 use uuid::Uuid;
+
+const LABELS_AT_ONCE: usize = 16;
+const LABELS_LIMIT: Duration = Duration::from_secs(30);
 
 /// All that an archive says of its database and that can change.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,7 +30,7 @@ pub struct ArchiveLabel {
 }
 
 impl ArchiveLabel {
-    /// The description of an ended archive gains only the time of its end.
+    /// The description of an ended archive is read from the store, and amended when it is written.
     pub fn of(map: &PartitionMap, record: &ArchiveRecord) -> ArchiveLabel {
         let is_written =
             map.backups.written(record.id.database).is_some_and(|written| written.id == record.id);
@@ -42,6 +50,34 @@ impl ArchiveLabel {
             description: database.and_then(|database| DatabaseDescription::of(map, database)),
             recovery_keys: keys.into_iter().flat_map(|keys| keys.split(',')).map(str::to_owned).collect(),
         }
+    }
+}
+
+/// An earlier archive may be in a store that has been given up, and must not learn of later passwords.
+fn is_last_of_dropped(map: &PartitionMap, record: &ArchiveRecord) -> bool {
+    let database = record.id.database;
+    let is_last = map.backups.of(database).last().is_some_and(|last| last.id == record.id);
+    is_last && matches!(record.life, ArchiveLife::Ended { .. }) && !map.database_exists(database)
+}
+
+impl Backups {
+    /// Before a server is dropped: writes its roles and settings to the archives from which it could be restored.
+    pub fn describe_dropped<'a>(
+        &'a self,
+        map: &'a PartitionMap,
+        server: ServerId,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let records =
+            map.backups.all().filter(|record| record.server_id == server && is_last_of_dropped(map, record));
+        let writes = Vec::from_iter(records.map(|record| async move {
+            self.0.write_label(record, &ArchiveLabel::of(map, record), StoreLane::Urgent).await
+        }));
+        Box::pin(async move {
+            let all = stream::iter(writes).buffer_unordered(LABELS_AT_ONCE).collect::<Vec<_>>();
+            let outcomes =
+                timeout(LABELS_LIMIT, all).await.map_err(|_| "the store does not answer".to_owned())?;
+            outcomes.into_iter().collect::<ArchiveResult<()>>().map_err(|error| shortened(&error.to_string()))
+        })
     }
 }
 
@@ -99,13 +135,17 @@ impl BackupNode {
             }
             (None, Some((at_ms, is_complete))) => {
                 match DatabaseDescription::read(&archive, keys.as_ref()).await {
-                    Ok(found) if (found.ended_ms, found.is_complete) != (Some(at_ms), is_complete) => {
-                        DatabaseDescription { ended_ms: Some(at_ms), is_complete, ..found }
-                            .write(&archive, keys.as_ref())
-                            .await
+                    Ok(found) => {
+                        let map = self.map();
+                        let mut due =
+                            DatabaseDescription { ended_ms: Some(at_ms), is_complete, ..found.clone() };
+                        if is_last_of_dropped(&map, record) {
+                            due.refresh_dropped(&map);
+                        }
+                        if due == found { Ok(()) } else { due.write(&archive, keys.as_ref()).await }
                     }
                     Err(error) if !error.is_loss() => Err(error),
-                    _ => Ok(()),
+                    Err(_) => Ok(()),
                 }
             }
         }

@@ -268,8 +268,12 @@ async fn ends_of_dropped(
         return BTreeMap::new();
     }
     let progress = gather(node, map, Some(server.id)).await;
-    // The second-best copy counts, because an undrop may have to do without the best.
-    let end = |copy: &Database| Some((map.geo_id(copy), progress.ranked(copy).get(1)?.0.flushed));
+    let has_no_data = |replica| progress.copies.get(&replica).is_some_and(|state| state.has_no_data);
+    let end = |copy: &Database| {
+        // The second-best copy counts, because an undrop may have to do without the best.
+        let second = progress.ranked(copy).get(1).map(|(held, _)| held.flushed);
+        Some((map.geo_id(copy), second.or(copy.copies().all(has_no_data).then_some(Lsn(0)))?))
+    };
     dropped.into_iter().filter_map(end).collect()
 }
 

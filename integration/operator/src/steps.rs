@@ -116,7 +116,7 @@ pub struct OperatorStep {
     pub name: String,
     pub other: String,
     pub tier: String,
-    /// Of a CPU, for a tier.
+    /// A tier's `cpu`, in tenths of a processor.
     pub tenths: u32,
     /// Differs between the steps of a sequence, and makes their rows, passwords and limits distinct.
     pub serial: u32,

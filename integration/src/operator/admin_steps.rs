@@ -23,12 +23,13 @@ impl ClusterPair {
         }
         let reply = sent?;
         self.note_operation(side, &reply)?;
-        let (serial, tier) = (Some(step.serial.to_string()), Some(step.tier.clone()));
+        let serial = Some(step.serial.to_string());
+        let tier = Some(step.tier.clone());
         let region = &mut self.expected[side];
         match step.action {
             Create | CreateUncopied => self.expect_new(side, name, ExpectedDatabase::default()).await?,
             Drop | DropAndPurge => region.drop_database(&name),
-            DropServer => drop(region.servers.remove(&step.server)),
+            DropServer => region.drop_server(&step.server, !reply.warns_of("earlier roles")),
             CreateServer => {
                 region.servers.insert(step.server.clone(), ExpectedServer::default());
                 self.expected_server(side, step)?.passwords.set(TENANT_ADMIN, Some(password_of(step)));
@@ -87,11 +88,12 @@ impl ClusterPair {
             self.finish_operations().await?;
         }
         let server_at_drop = expected.server_at_drop.take();
+        expected.dropped_from = None;
         self.expect_new(side, target, expected).await?;
         self.expect_restored_server(side, step, server_at_drop).await
     }
 
-    /// A restore that has created the server gives it the passwords and settings of the database's drop.
+    /// A restore that has created the server gives it the passwords and settings that it had last.
     async fn expect_restored_server(
         &mut self,
         side: RegionSide,

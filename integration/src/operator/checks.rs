@@ -51,7 +51,8 @@ impl ClusterPair {
             for name in
                 Vec::from_iter(self.expected[side].served.keys().filter(|of| is_meant(&of.0)).cloned())
             {
-                let (view, listed) = (self.view(side), &self.view(side).databases[&name]);
+                let view = self.view(side);
+                let listed = &self.view(side).databases[&name];
                 let is_copied = listed.copies.is_some();
                 let enters = !(view.is_closed(&name.0) && is_copied || listed.is_asleep() && only.is_some());
                 if enters {
@@ -77,7 +78,8 @@ impl ClusterPair {
     }
 
     async fn check_settings(&mut self, side: RegionSide, server: &str) -> anyhow::Result<()> {
-        let (admin, region) = (self.regions.admin(side).await?, &mut self.expected[side]);
+        let admin = self.regions.admin(side).await?;
+        let region = &mut self.expected[side];
         let own_settings = async |owner: &str, source: &str| {
             let mut own = BTreeMap::new();
             for row in admin.rows_within(&format!("SHOW SETTINGS OF {owner}"), LISTING_LIMIT).await? {
@@ -111,7 +113,8 @@ impl ClusterPair {
 
     /// A database may refuse a client for a while, but not while the status says healthy.
     async fn check_database(&mut self, side: RegionSide, name: &FullName) -> anyhow::Result<()> {
-        let (began, mut was_healthy) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut was_healthy = false;
         loop {
             let refusal = match self.read_and_commit(side, name).await {
                 Ok(()) => return Ok(()),

@@ -42,7 +42,8 @@ pub struct ExpectedDatabase {
     pub depends_on_role: bool,
     /// Whether its role `web` may differ from the server's, as the manual allows for a drill.
     pub has_own_role: bool,
-    /// `None` unless a statement has dropped it in this region.
+    /// The name of its server, from a statement's drop of the database until that of the server.
+    pub dropped_from: Option<String>,
     pub server_at_drop: Option<ExpectedServer>,
 }
 
@@ -77,9 +78,19 @@ impl ExpectedRegion {
     pub fn drop_database(&mut self, name: &FullName) {
         let Some(id) = self.served.remove(name) else { return };
         if let Some(database) = self.databases.get_mut(&id) {
-            database.server_at_drop = self.servers.get(&name.0).cloned();
+            database.dropped_from = Some(name.0.clone());
         }
         self.last_dropped.insert(name.clone(), id);
+    }
+
+    /// With `is_archived`, a restore of one of its databases must bring the server back as it is now.
+    pub fn drop_server(&mut self, name: &str, is_archived: bool) {
+        let server = self.servers.remove(name).filter(|_| is_archived);
+        for database in self.databases.values_mut() {
+            if database.dropped_from.take_if(|from| from == name).is_some() {
+                database.server_at_drop.clone_from(&server);
+            }
+        }
     }
 
     /// A database can be altered until its drop has ended.
@@ -199,7 +210,7 @@ impl ExpectedRows {
 pub struct ExpectedPasswords {
     /// By role.
     pub current: BTreeMap<&'static str, String>,
-    /// Those that must not log in, with their roles, the latest last.
+    /// The passwords that must not log in, with their roles, the latest last.
     pub former: Vec<(&'static str, String)>,
 }
 

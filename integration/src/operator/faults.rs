@@ -98,7 +98,8 @@ impl ClusterPair {
     /// A file takes the place of the folder that has the archives, so that every request fails.
     pub(super) fn set_store_failing(&mut self, side: RegionSide, fails: bool) -> anyhow::Result<()> {
         let demo = self.regions.cluster(side).demo_dir();
-        let (folder, other) = (demo.join("archive/databases"), demo.join("swapped-archives"));
+        let folder = demo.join("archive/databases");
+        let other = demo.join("swapped-archives");
         if self.faults.store_fails(side) != fails {
             if fails {
                 std::fs::write(&other, "")?;

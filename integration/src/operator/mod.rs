@@ -107,7 +107,8 @@ impl ClusterPair {
             if overlaps {
                 self.read_views().await?;
             } else {
-                let (has_worked, began) = (is_done || !self.pending.is_empty(), Instant::now());
+                let has_worked = is_done || !self.pending.is_empty();
+                let began = Instant::now();
                 self.settle().await?;
                 self.check(Some(&step.server), has_worked).await?;
                 if self.shows_steps && began.elapsed() > NOTABLE_WAIT {
@@ -126,7 +127,8 @@ impl ClusterPair {
         }
         let text = admin_steps::upgrade_command(step).unwrap_or_else(|| step.text(side.other().name()));
         self.transcript.push(format!("{}: {text}", side.name()));
-        let (began, before) = (Instant::now(), self.view(side).catalog());
+        let began = Instant::now();
+        let before = self.view(side).catalog();
         let was_quiet = self.pending.is_empty();
         let outcome = match tokio::time::timeout(2 * STEP_LIMIT, self.carry_out(side, step)).await {
             Ok(Ok(())) => None,

@@ -20,7 +20,8 @@ impl ClusterPair {
         self.reconnect().await?;
         [East, West].into_iter().try_for_each(|side| self.set_store_failing(side, false))?;
         self.settle().await?;
-        let (mut repairs, mut last_repair) = (0, Instant::now());
+        let mut repairs = 0;
+        let mut last_repair = Instant::now();
         while let Some(problems) = self.problems().await? {
             OperatorCheck::Recovery.require(
                 repairs < MAX_REPAIRS && last_repair.elapsed() < STEP_LIMIT,

@@ -28,7 +28,8 @@ struct FailedRun {
 
 /// Goes on after a failure, and prints it. The clusters of its first run are kept.
 pub async fn run_sequences(plan: &ClusterOperatorPlan, counts: &mut StatementCounts) -> anyhow::Result<()> {
-    let (began, mut failed) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut failed = Vec::new();
     for seed in plan.seeds.clone().take_while(|_| began.elapsed() < plan.limit) {
         let steps = draw(seed, plan.steps, OperatorTarget::Clusters);
         let Some(run) = run(plan, seed, &steps, Some(counts)).await? else {
@@ -51,8 +52,11 @@ async fn shrink(
     seed: u64,
     failed: FailedRun,
 ) -> anyhow::Result<Option<FailedRun>> {
-    let (began, mut steps, mut shortest) = (Instant::now(), failed.accepted, None);
-    let (mut start, mut length) = (0, steps.len() / 2);
+    let began = Instant::now();
+    let mut steps = failed.accepted;
+    let mut shortest = None;
+    let mut start = 0;
+    let mut length = steps.len() / 2;
     while length > 0 && began.elapsed() < plan.shrink_limit {
         let fewer = [&steps[..start], &steps[steps.len().min(start + length)..]].concat();
         println!("Trying {} of {} steps.", fewer.len(), steps.len());
@@ -75,7 +79,9 @@ async fn run(
     counts: Option<&mut StatementCounts>,
 ) -> anyhow::Result<Option<FailedRun>> {
     let mut pair = ClusterPair::start(seed % 4 == 3, plan.shows_steps).await?;
-    let (is_first, mut uncounted, mut accepted) = (counts.is_some(), StatementCounts::default(), Vec::new());
+    let is_first = counts.is_some();
+    let mut uncounted = StatementCounts::default();
+    let mut accepted = Vec::new();
     let outcome = async {
         pair.set_up().await?;
         pair.run(steps, counts.unwrap_or(&mut uncounted), &mut accepted).await?;

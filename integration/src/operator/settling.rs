@@ -52,8 +52,10 @@ impl ClusterPair {
     }
 
     fn disagreement(&self, side: RegionSide, server: &str) -> Option<String> {
-        let (here, there) = (self.view(side), self.view(side.other()));
-        let (own, other) = (here.pairing(server)?, there.pairing(server));
+        let here = self.view(side);
+        let there = self.view(side.other());
+        let own = here.pairing(server)?;
+        let other = there.pairing(server);
         let is_settled = |role: &str| role == "owner" || role == "follower";
         if own.is_ending || !is_settled(&own.role) || other.is_none_or(|other| other.role == own.role) {
             return Some(format!("{server} is {own:?}, and in the other region {other:?}"));
@@ -61,7 +63,8 @@ impl ClusterPair {
         if own.follows() {
             return None;
         }
-        let (names, copies) = (here.copied_names(server), there.copied_names(server));
+        let names = here.copied_names(server);
+        let copies = there.copied_names(server);
         // A copy has an interim name while a database of the follower has its own.
         let is_followed = |name: &&FullName| copies.contains(name) || there.served_id(name).is_some();
         if names.len() != copies.len() || !names.iter().all(is_followed) {
@@ -80,7 +83,8 @@ impl ClusterPair {
     }
 
     fn pass_on_to(&mut self, side: RegionSide) -> anyhow::Result<()> {
-        let (here, there) = (self.view(side).clone(), self.view(side.other()).clone());
+        let here = self.view(side).clone();
+        let there = self.view(side.other()).clone();
         let followed = BTreeSet::from_iter(here.servers.keys().filter(|server| here.follows(server)));
         self.expect_superseded_as_kept(side, &followed)?;
         for server in &followed {
@@ -113,9 +117,10 @@ impl ClusterPair {
     }
 
     fn copy_of(&self, side: RegionSide, origin: &str, earlier: ExpectedDatabase) -> ExpectedDatabase {
-        let (original, mut settings) = (&self.expected[side.other()].databases[origin], earlier.settings);
+        let original = &self.expected[side.other()].databases[origin];
+        let mut settings = earlier.settings;
         settings.take_limits_of(&original.settings);
-        ExpectedDatabase { settings, server_at_drop: None, ..original.clone() }
+        ExpectedDatabase { settings, dropped_from: None, server_at_drop: None, ..original.clone() }
     }
 
     /// A region that was failed over no longer serves its databases with copies, and must keep their data.
@@ -124,7 +129,8 @@ impl ClusterPair {
         side: RegionSide,
         followed: &BTreeSet<&String>,
     ) -> anyhow::Result<()> {
-        let (view, region) = (&self.views[side as usize], &mut self.expected[side]);
+        let view = &self.views[side as usize];
+        let region = &mut self.expected[side];
         let has_lost = |name: &FullName| followed.contains(&name.0) && !region.followed.contains(&name.0);
         let superseded =
             region.served.iter().filter(|(name, id)| has_lost(name) && view.served_id(name) != Some(id));

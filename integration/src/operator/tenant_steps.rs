@@ -13,14 +13,16 @@ use std::time::SystemTime;
 
 impl ClusterPair {
     pub(super) async fn run_as_tenant(&mut self, side: RegionSide, step: &OperatorStep) -> StepResult {
-        let (name, other) = (full_name(&step.server, &step.name), full_name(&step.server, &step.other));
+        let name = full_name(&step.server, &step.name);
+        let other = full_name(&step.server, &step.other);
         let is_from_outside = matches!(step.action, Rename | CreateAsTenant | CopyAsTenant | DropAsTenant);
         let entered = if is_from_outside { self.database_beside(side, &name) } else { name.clone() };
         let tenant = self.log_in(side, &entered).await?;
         if step.action == Insert {
             return self.insert(&tenant, &name).await;
         }
-        let (side, statement) = (tenant.serving, step.tenant_statement().context("no tenant's step")?);
+        let side = tenant.serving;
+        let statement = step.tenant_statement().context("no tenant's step")?;
         let sent = send(&tenant.session, &statement).await;
         drop(tenant);
         if !is_from_outside {
@@ -53,7 +55,8 @@ impl ClusterPair {
 
     pub(super) async fn insert(&mut self, tenant: &TenantSession, name: &FullName) -> StepResult {
         self.last_row += 1;
-        let (row, side) = (self.last_row, tenant.serving);
+        let row = self.last_row;
+        let side = tenant.serving;
         let region = &mut self.expected[side];
         let Some(database) = region.served.get(name).and_then(|id| region.databases.get_mut(id)) else {
             return Ok(OperatorCheck::OneWriter.fail(format!("{} must not serve {name:?}", side.name()))?);

@@ -46,7 +46,7 @@ pub struct ListedDatabase {
     pub major: Option<u32>,
     /// `None` while it is being dropped.
     pub id: Option<String>,
-    /// Its state in `SHOW BACKUPS`.
+    /// The state of its archive in `SHOW BACKUPS`.
     pub backups: String,
     /// `None` if only this region has it.
     pub copies: Option<ListedCopies>,
@@ -103,7 +103,8 @@ impl RegionView {
             view.tiers.insert(format!("{:?}", row.0));
         }
         for row in show("DATABASES").await? {
-            let (phase, major) = (row.text("phase")?, row.number("postgres")?);
+            let phase = row.text("phase")?;
+            let major = row.number("postgres")?;
             let listed = ListedDatabase { phase, major, ..ListedDatabase::default() };
             view.databases.insert(name_in(&row)?, listed);
         }
@@ -116,7 +117,9 @@ impl RegionView {
     }
 
     fn add_archive(&mut self, row: &AdminRow) -> anyhow::Result<()> {
-        let (name, id, state) = (name_in(row)?, row.text("id")?, row.text("state")?);
+        let name = name_in(row)?;
+        let id = row.text("id")?;
+        let state = row.text("state")?;
         match (state.as_str(), self.databases.get_mut(&name)) {
             ("dropped", _) => self.dropped_archives.insert(0, (name, id)),
             ("ended" | "purged", _) | (_, None) => {}
@@ -126,7 +129,8 @@ impl RegionView {
     }
 
     fn add_copies(&mut self, row: &AdminRow) -> anyhow::Result<()> {
-        let (name, state) = (name_in(row)?, row.text("state")?);
+        let name = name_in(row)?;
+        let state = row.text("state")?;
         let is_ending = state == "ending" || self.pairing(&name.0).is_some_and(|known| known.is_ending);
         let generation = row.number("generation")?.unwrap_or(0);
         self.servers

@@ -55,8 +55,18 @@ impl AdminStatement for DropServer {
                  again once it has all its replicas and SHOW BACKUPS shows it as ok. PURGE {which} KEEP BACKUPS gives them up."
             )));
         }
+        let described = match session.context.backups() {
+            Some(backups) => backups.describe_dropped(&map, server).await,
+            None => Ok(()),
+        };
         let command = Command::DropServer { name: self.name.clone() };
         session.propose(command).await?;
+        if let Err(why) = described {
+            let text = format!("the backups of {} may have earlier roles and settings: {why}", self.name);
+            session
+                .send_notice(SqlError::warning(text).hint("Check them after a restore of this server."))
+                .await;
+        }
         if let Some(purged) = super::dropped::names(&map, |kept| kept.record.server == server) {
             session
                 .notice(format!(

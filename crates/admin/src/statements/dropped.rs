@@ -139,6 +139,7 @@ fn shortfall(end: CopyEnd) -> Option<String> {
         CopyEnd::Short { bytes } => {
             Some(format!("The copy has not confirmed the last {} of WAL.", Size(bytes)))
         }
+        CopyEnd::Empty => Some("The copy has never been seeded.".to_owned()),
         CopyEnd::Unknown => Some("The end of the commits, or that of the copy, is not known.".to_owned()),
     }
 }
@@ -180,6 +181,7 @@ impl AdminStatement for UndropDatabase {
         let database = self.choice.find(&map)?[0];
         wait_until_set_aside(session, database).await;
         let map = session.context.map();
+        check_copy(&map, database, &self.name)?;
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
         let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
@@ -194,6 +196,26 @@ impl AdminStatement for UndropDatabase {
         crate::unlogged::warn_after_undrop(session, database).await;
         Ok(StatementResult::Done("UNDROP DATABASE"))
     }
+}
+
+/// Refuses a copy of the other region's database that cannot be opened under this name.
+fn check_copy(map: &PartitionMap, database: DatabaseId, name: &str) -> Result<(), SqlError> {
+    let Some(copy) = map.tenants.dropped.get(&database).map(|kept| &kept.record) else { return Ok(()) };
+    let which = format!("DATABASE {} ID {database}", map.full_name(copy));
+    if copy.is_following() && map.copy_end(database) == Some(CopyEnd::Empty) {
+        let error =
+            SqlError::wrong_state("the database was dropped before this copy was seeded, so it has no data");
+        return Err(
+            error.hint(format!("Undrop it in the region that dropped it. PURGE {which} removes this copy."))
+        );
+    }
+    if copy.is_following() && copy.name == name && map.follows_region(copy.server) {
+        let error = SqlError::wrong_state(
+            "the other region owns the server, so this copy cannot open under its own name",
+        );
+        return Err(error.hint(format!("Undrop it there, or open it here with UNDROP {which} AS other.")));
+    }
+    Ok(())
 }
 
 #[derive(Debug)]

@@ -105,6 +105,9 @@ pub async fn find_source(
         Some(description) => description,
         None => backups.description(&restore.source).await?,
     };
+    if map.server_named(&description.server.name).is_none_or(|server| map.geo(server.id).is_none()) {
+        notices.extend(description.second_writer_warning());
+    }
     Ok(FoundSource { restore, description, record })
 }
 

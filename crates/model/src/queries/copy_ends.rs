@@ -10,28 +10,31 @@ use crate::{Command, Database, DatabaseId, Facts, Lsn, PartitionMap};
 
 /// A fact of a dropped database, and of its dropped copy: the [`PartitionMap::geo_id`] that they shared.
 pub(crate) const SHARED_ID: &str = with_rule("end.geo_id");
-/// Of a dropped database and its dropped copy: every acknowledged commit is before this position.
+/// Every acknowledged commit is before this position. A dropped database and its dropped copy have this fact.
 pub(crate) const COMMITS_END: FactKey<u64> = FactKey::for_database("end.commits");
-/// Of those, and of a sleeping database: at least two copies have the WAL up to this position.
+/// At least two copies have the WAL up to this position, or none has data if it is 0. A sleeping database has this fact too.
 pub(crate) const COPIES_END: FactKey<u64> = FactKey::for_database("end.copies");
 
 /// How the copies of a stopped database compare with its commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyEnd {
     Complete,
-    /// They have not confirmed this much WAL.
+    /// The copies have not confirmed this much WAL.
     Short {
         bytes: u64,
     },
+    /// No copy had been seeded.
+    Empty,
     Unknown,
 }
 
 impl CopyEnd {
     fn of(commits: &FactKey<u64>, facts: Option<&Facts>) -> CopyEnd {
-        match commits.of(facts).zip(COPIES_END.of(facts)) {
-            Some((commits, copies)) if copies >= commits => CopyEnd::Complete,
-            Some((commits, copies)) => CopyEnd::Short { bytes: commits - copies },
-            None => CopyEnd::Unknown,
+        match (commits.of(facts), COPIES_END.of(facts)) {
+            (_, Some(0)) => CopyEnd::Empty,
+            (Some(commits), Some(copies)) if copies >= commits => CopyEnd::Complete,
+            (Some(commits), Some(copies)) => CopyEnd::Short { bytes: commits - copies },
+            (None, _) | (_, None) => CopyEnd::Unknown,
         }
     }
 }

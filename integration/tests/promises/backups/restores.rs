@@ -198,16 +198,15 @@ async fn in_place_and_undone(scene: &Scene) -> anyhow::Result<()> {
 }
 
 async fn dropped_with_its_server_and_purged(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
-    scene.run("CREATE SERVER shop ADMIN keeper PASSWORD 'secret'").await?;
-    scene
-        .run("ALTER SERVER shop SET archive_keep = '90 days'; ALTER SERVER shop SET BUDGET (sessions = 70)")
-        .await?;
+    scene.run("CREATE SERVER shop ADMIN keeper PASSWORD 'former'").await?;
+    scene.run("ALTER SERVER shop SET archive_keep = '90 days'").await?;
     scene.operate("CREATE DATABASE shop.orders SET (sessions = 60)").await?;
     let folder = backups::wait_state(&scene.admin, "shop.orders", "ok").await?.text("folder")?;
     let orders = Endpoint::new(scene.app.port, "keeper@shop", "secret", "orders");
-    orders.session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;
+    orders.with_password("former").session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;
     let former = backups::as_of(std::time::SystemTime::now());
     scene.operate("DROP DATABASE shop.orders").await?;
+    scene.run("ALTER SERVER shop PASSWORD 'secret'; ALTER SERVER shop SET BUDGET (sessions = 70)").await?;
     scene.run("DROP SERVER shop").await?;
     backups::wait_state(&scene.admin, "shop.orders", "dropped").await?;
     scene.operate("RESTORE DROPPED DATABASE shop.orders").await?;

@@ -25,7 +25,8 @@ async fn check_restore(
     time: SystemTime,
     expected: &str,
 ) -> anyhow::Result<()> {
-    let (admin, name) = (regions.admin(side).await?, format!("past_{}", side.name()));
+    let admin = regions.admin(side).await?;
+    let name = format!("past_{}", side.name());
     backups::restore(&admin, &format!("demo.app TO demo.{name} {}", backups::as_of(time))).await?;
     let past = through(regions, side, &name).session().await?;
     let marks = past.value("SELECT string_agg(mark::text, ' ' ORDER BY mark) FROM marks").await?;
@@ -127,10 +128,12 @@ fn an_archive_with_commits_that_a_forced_failover_lost_is_not_continued() {
 fn a_stalled_copy_does_not_stop_the_archive_and_a_restored_cluster_leaves_copies_out() {
     with_regions(ClusterOptions::default(), async |regions| {
         regions.copy_demo().await?;
-        let (east, west) = (regions.admin(East).await?, regions.admin(West).await?);
+        let east = regions.admin(East).await?;
+        let west = regions.admin(West).await?;
         until_archived(regions, West, commit(regions, East, 1).await?).await?;
         let archiver = async || backups::row(&west, DEMO_DATABASE).await?.text("archiver");
-        let (mut stalled, former) = (west.database(DEMO_DATABASE).await?.replicas, archiver().await?);
+        let mut stalled = west.database(DEMO_DATABASE).await?.replicas;
+        let former = archiver().await?;
         // Neither the archiver is spared, nor the first copy, which leads.
         let spared = stalled.iter().rposition(|copy| copy.node != former).context("no archiver")?;
         let spared = stalled.remove(spared).node;

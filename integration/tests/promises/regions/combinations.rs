@@ -218,7 +218,17 @@ fn drop_purge_undrop_and_status_tell_which_copies_lack_commits() {
             let has_warned = warns(&east, format!("PURGE DATABASE demo.{database}")).await?;
             ensure!(has_warned == is_short, "the purge of {database}");
         }
-        until_none(regions, East, "SHOW STATUS", &[("code", "geo_copy_short")]).await
+        until_none(regions, East, "SHOW STATUS", &[("code", "geo_copy_short")]).await?;
+
+        east.rows("ALTER SERVER demo SET copy_rate = '1MB/s'").await?;
+        east.run_operation("CREATE DATABASE demo.young", SETTLE_LIMIT).await?;
+        let seeding = [("database", "young"), ("state", "seeding"), ("detail", "on n")];
+        west.until_row("SHOW GEO", &seeding, SETTLE_LIMIT).await?;
+        east.run_operation("DROP DATABASE demo.young", SETTLE_LIMIT).await?;
+        west.until_row("SHOW DROPPED", &[("database", "young")], SETTLE_LIMIT).await?;
+        let (_, refusal) = west.expect_error("UNDROP DATABASE demo.young AS young_copy").await?;
+        ensure!(refusal.contains("before this copy was seeded"), "{refusal}");
+        Ok(())
     });
 }
 
