@@ -37,7 +37,6 @@ mod membership;
 mod migrate;
 mod moves;
 mod operations;
-mod operator;
 mod ordinary_user;
 mod outcomes;
 mod panics;

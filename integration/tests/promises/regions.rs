@@ -6,6 +6,7 @@ mod combinations;
 mod copies;
 mod interrupted;
 mod keys;
+mod operator;
 mod pairing;
 
 use anyhow::{Context, ensure};

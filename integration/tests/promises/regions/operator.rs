@@ -1,4 +1,4 @@
-//! Promise: features work together. A random operator finds no fault on two real clusters, and finds a planted one.
+//! Features work together: a random operator finds no fault on two real clusters, and finds a planted one.
 
 use anyhow::{Context, ensure};
 use quorate_integration::operator::{ClusterOperatorPlan, ClusterPair, StatementCounts, run_sequences};
