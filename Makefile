@@ -120,7 +120,7 @@ operator: ## random statements and faults on the maps of two regions (ARGS='--se
 operator-clusters: ## the same on two real clusters (MINUTES=10 SEED=7 ARGS=--verbose)
 	@scripts/setup --no-python --majors
 	$(CACHED) debug $(CARGO) build --workspace --bin operator-clusters --bin quorate
-	$(CARGO_TARGET_DIR)/debug/operator-clusters $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--from $(SEED)) $(ARGS)
+	scripts/in-cpu-group $(CARGO_TARGET_DIR)/debug/operator-clusters $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--from $(SEED)) $(ARGS)
 
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)

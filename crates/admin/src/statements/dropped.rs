@@ -209,10 +209,11 @@ fn check_copy(map: &PartitionMap, database: DatabaseId, name: &str) -> Result<()
             error.hint(format!("Undrop it in the region that dropped it. PURGE {which} removes this copy."))
         );
     }
-    if copy.is_following() && copy.name == name && map.follows_region(copy.server) {
-        let error = SqlError::wrong_state(
-            "the other region owns the server, so this copy cannot open under its own name",
-        );
+    let owner = map.geo(copy.server).filter(|geo| geo.follows()).map(|geo| &geo.region);
+    if let Some(owner) = owner.filter(|_| copy.is_following() && copy.name == name) {
+        let error = SqlError::wrong_state(format!(
+            "region \"{owner}\" owns the server, so this copy cannot open under its own name"
+        ));
         return Err(error.hint(format!("Undrop it there, or open it here with UNDROP {which} AS other.")));
     }
     Ok(())

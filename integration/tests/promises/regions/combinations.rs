@@ -86,8 +86,10 @@ fn a_switch_waits_for_tiers_and_upgrades_and_keeps_each_name_in_one_region() {
 
         let (code, refusal) = west.expect_error("CREATE DATABASE demo.scratch").await?;
         ensure!(code == "42P04" && refusal.contains("east"), "{refusal}");
-        east.rows_within("EXPLAIN RESTORE DATABASE demo.other TO demo.copy", SETTLE_LIMIT).await?;
-        expect_notices(&east, &["ends at a switch of regions"])
+        // The former owner's archive goes on after the switch.
+        regions.until_copied(West, "other").await?;
+        east.run_operation("RESTORE DATABASE demo.other TO demo.copy", SETTLE_LIMIT).await?;
+        through(regions, East, "copy").session().await?.run("SELECT FROM later").await
     });
 }
 
