@@ -62,16 +62,21 @@ impl IndexStreams {
                     return reply;
                 }
                 Err(error) if is_new => return Err(error.to_string()),
-                // Its connection may have ended while it was idle.
+                // An idle stream may have broken unnoticed, so the next one is tried.
                 Err(_) => {}
             }
         }
     }
 
     async fn open(&self, node: NodeId, request: &ReadIndexRequest) -> Result<Stream, String> {
-        let (user, name, parameters) = Default::default();
-        let (database, epoch, understands) = (request.database, request.term, understands::READ_INDEX);
-        let hello = encode(&GateHandshake { database, epoch, user, name, parameters, understands });
+        let hello = encode(&GateHandshake {
+            database: request.database,
+            epoch: request.term,
+            user: String::new(),
+            name: String::new(),
+            parameters: Vec::new(),
+            understands: understands::READ_INDEX,
+        });
         self.peers.open_gate(node, hello, CALL_DEADLINE).await.map_err(|error| error.to_string())
     }
 }

@@ -150,7 +150,8 @@ impl SessionControl {
             listing.sessions.iter().find_map(|(_, session, _)| {
                 let (node, pid) = session.backend?;
                 let age_ms = transactions.get(&(database, node, pid))?.age_ms?.max(0).unsigned_abs();
-                let (role, seconds) = (&session.role, age_ms / 1_000);
+                let role = &session.role;
+                let seconds = age_ms / 1_000;
                 (age_ms >= limit_ms)
                     .then(|| format!("a transaction of {role} has been open on a secondary for {seconds} s"))
             })

@@ -32,7 +32,8 @@ pub struct EntrySnapshot {
 impl SessionControl {
     /// The sessions that wait for a backend, and the busy ones of the databases that `lacks_primary`.
     pub fn snapshot_here(&self, lacks_primary: impl Fn(DatabaseId) -> bool) -> Vec<EntrySnapshot> {
-        let (mut found, mut pools) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut pools = Vec::new();
         self.0.sessions.for_each(&SessionFilter::default(), |slot, facts| {
             // A session whose primary is on this node also waits at the gate, which is sampled by itself.
             let state = match slot.delay() {

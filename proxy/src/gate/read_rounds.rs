@@ -34,6 +34,17 @@ pub(super) struct ReadRounds {
 }
 
 impl ReadRounds {
+    pub(super) fn new(stream: SecondaryStream) -> ReadRounds {
+        ReadRounds {
+            stream,
+            rounds: SharedChecks::default(),
+            is_behind: AtomicBool::default(),
+            is_used: AtomicBool::default(),
+            awaits_replay: AtomicBool::default(),
+            catalog: Mutex::default(),
+        }
+    }
+
     /// After `false`, replay may include WAL that no quorum has (safety:stable-secondary-reads).
     #[inline]
     pub(super) fn has_stream(&self) -> bool {

@@ -77,9 +77,7 @@ impl Gate {
         self.end_reading(&mut inner);
         tracing::info!(database = %self.database, epoch = %stream.term, "gate open for reading");
         (inner.state, inner.epoch, inner.socket) = (State::Reading, stream.term, socket.to_owned());
-        let (rounds, is_behind, is_used, awaits_replay, catalog) = Default::default();
-        inner.reading =
-            Some(Arc::new(ReadRounds { stream, rounds, is_behind, is_used, awaits_replay, catalog }));
+        inner.reading = Some(Arc::new(ReadRounds::new(stream)));
         self.passing.store(inner.generation, Ordering::SeqCst);
         self.notify_sessions(inner);
         self.opened.notify_one();
@@ -224,7 +222,8 @@ impl Gate {
 
     async fn ask_for_index(&self, reading: &ReadRounds, stuck_at: Option<Lsn>) -> Result<ReadIndex, String> {
         let SecondaryStream { replica: secondary, term, primary_node, .. } = reading.stream;
-        let (catalog, is_use) = (reading.catalog.lock().0, reading.is_used.swap(false, Ordering::Relaxed));
+        let catalog = reading.catalog.lock().0;
+        let is_use = reading.is_used.swap(false, Ordering::Relaxed);
         let request =
             ReadIndexRequest { database: self.database, secondary, term, stuck_at, catalog, is_use };
         self.index_source.get().ok_or("this node is starting")?(primary_node, request).await

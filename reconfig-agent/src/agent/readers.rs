@@ -85,8 +85,10 @@ impl Agent {
 
     /// Returns when the stream has ended.
     async fn keep_replay_going(&self, replica: &LocalReplica, replayed: &watch::Receiver<Lsn>) {
-        let (mut tunnel, began) = (replica.downstream.watch(), Instant::now());
-        let (mut blockage, mut before) = (ReplayBlockage::default(), None);
+        let mut tunnel = replica.downstream.watch();
+        let began = Instant::now();
+        let mut blockage = ReplayBlockage::default();
+        let mut before = None;
         while replayed.has_changed().is_ok() {
             let instance = replica.instance.real().filter(|_| self.gates().report(replica.database).1 > 0);
             let now = *replayed.borrow();
@@ -116,7 +118,8 @@ impl Agent {
         instance: &Instance,
         pids: &[i32],
     ) -> Result<(), HostError> {
-        let (mut blockage, closed_at) = (ReplayBlockage::default(), Instant::now());
+        let mut blockage = ReplayBlockage::default();
+        let closed_at = Instant::now();
         while instance.terminate_readers(pids).await? > 0 {
             sleep(WATCH_INTERVAL).await;
             let Some((at, wait)) = instance.replay_wait().await? else { break };

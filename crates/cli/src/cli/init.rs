@@ -50,7 +50,8 @@ pub struct InitArgs {
 
 impl InitArgs {
     pub fn unattended(machine: MachineArgs, name: Option<String>, secret: TokenSecret) -> InitArgs {
-        let (token_valid, copies) = ("forever".to_owned(), "3".to_owned());
+        let token_valid = "forever".to_owned();
+        let copies = "3".to_owned();
         InitArgs { name, token_valid, token_file: None, copies, secret: Some(secret), machine }
     }
 }
