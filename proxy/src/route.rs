@@ -58,6 +58,9 @@ impl RouteError {
         };
         let reply = SqlError::new(code, self.to_string()).fatal();
         match self {
+            RouteError::Unknown { asked, .. } if asked.contains('~') => {
+                reply.hint(format!("For a reading session, end the database's name with {READ_SUFFIX}, in lower case."))
+            }
             RouteError::Unknown { server: Some(server), .. } => {
                 reply.hint(format!("Server \"{server}\" has no such database. Create it with CREATE DATABASE in its database postgres, or on the admin port."))
             }
@@ -326,6 +329,8 @@ mod tests {
         assert!(matches!(found("u@beta", "only"), Err(RouteError::Unknown { .. })));
         assert!(matches!(found("u@beta", "acme.app"), Err(RouteError::Unknown { .. })));
         assert!(matches!(found("u@x", "only"), Err(RouteError::UnknownServer { .. })));
+        let mistyped = found("u@beta", "app~RO").unwrap_err().reply();
+        assert!(mistyped.hint.is_some_and(|hint| hint.contains(READ_SUFFIX)));
         assert!(matches!(found("u", "nothing"), Err(RouteError::Unknown { server: None, .. })));
         assert!(matches!(found("quorate@acme", "app"), Err(RouteError::Reserved(_))));
         assert_eq!(found("u", "nothing").unwrap_err().reply().code, "3D000");
