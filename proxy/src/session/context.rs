@@ -1,5 +1,6 @@
 //! What the sessions of one node share.
 
+use super::fit_secondaries::FitSecondaries;
 use super::registry::SessionRegistry;
 use super::tickets::{SUPERUSER, Tickets};
 use crate::cancel::CancelRegistry;
@@ -19,7 +20,7 @@ use crate::traffic::TrafficBook;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_audit::AuditTrail;
-use quorate_model::{DatabaseId, NodeId, NodeVerdicts, OutcomeTracking, PartitionMap, ReplicaId, ServerId};
+use quorate_model::{DatabaseId, NodeId, NodeVerdicts, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, Permit, Scope, SessionLimitReached, SessionLimiter};
 use quorate_transport::places::{Party, Place, Places};
 use quorate_transport::{Protocol, Request, TypedCalls};
@@ -62,8 +63,7 @@ pub struct ProxyContext {
     pub paused: Mutex<BTreeSet<Option<DatabaseId>>>,
     /// The turns of each database's logins at its primary.
     pub(super) lookups: Mutex<HashMap<DatabaseId, Weak<Semaphore>>>,
-    /// See [`super::secondaries`].
-    pub(super) unfit_secondaries: Mutex<BTreeSet<ReplicaId>>,
+    pub(super) secondaries: Mutex<FitSecondaries>,
     secondaries_chosen: AtomicUsize,
     /// For background tasks that a session starts.
     pub(super) this: Weak<ProxyContext>,
@@ -144,7 +144,7 @@ impl ProxyContext {
         let pools = Pools::new(config.node, config.max_pooled, max_waiting, config.server_lifetime);
         Arc::new_cyclic(|this| ProxyContext {
             this: this.clone(),
-            unfit_secondaries: Mutex::default(),
+            secondaries: Mutex::default(),
             secondaries_chosen: AtomicUsize::new(0),
             door: Door::new("client", config.door.clone(), MAX_LOGINS * config.workers.max(1)),
             tickets: Tickets::default(),

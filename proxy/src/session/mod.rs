@@ -9,6 +9,7 @@ mod attach;
 mod authentication;
 pub mod commit_outcome;
 pub mod context;
+mod fit_secondaries;
 mod listeners;
 pub mod login;
 mod pooling;

@@ -29,15 +29,13 @@ fn is_best(fit: &[Primary], here: NodeId, node: NodeId, is_secondary: bool) -> b
 
 impl ProxyContext {
     /// Empty unless the session is a reading one.
-    fn fit_secondaries(&self, slot: &SessionHandle, target: &Target) -> Vec<Primary> {
+    fn fit_secondaries(&self, slot: &SessionHandle, target: &Target) -> Arc<[Primary]> {
         // A superuser's session ends with its backend.
         if !slot.is_reading() || slot.needs_primary() || target.user == SUPERUSER {
-            return Vec::new();
+            return Arc::default();
         }
-        let mut all = locate_secondaries(&self.map.borrow(), target.database);
-        let unfit = self.unfit_secondaries.lock();
-        all.retain(|secondary| !unfit.contains(&secondary.replica));
-        all
+        let map = self.map.borrow();
+        self.secondaries.lock().of(&map, target.database)
     }
 
     /// `None` if the primary is to serve the session.
@@ -47,7 +45,7 @@ impl ProxyContext {
         target: &Target,
         refused: &[ReplicaId],
     ) -> Option<Primary> {
-        let mut fit = self.fit_secondaries(slot, target);
+        let mut fit = self.fit_secondaries(slot, target).to_vec();
         fit.retain(|secondary| !refused.contains(&secondary.replica));
         let own = fit.iter().find(|secondary| secondary.node == self.config.node);
         own.or_else(|| fit.get(self.next_secondary() % fit.len().max(1))).copied()
@@ -68,7 +66,7 @@ impl ProxyContext {
 
     /// Sends no session of this node to that secondary until it has caught up.
     pub(super) fn leave_out(&self, database: DatabaseId, secondary: ReplicaId, why: &str, has_hung: bool) {
-        let Some(shared) = self.this.upgrade().filter(|_| self.unfit_secondaries.lock().insert(secondary))
+        let Some(shared) = self.this.upgrade().filter(|_| self.secondaries.lock().leave_out(secondary))
         else {
             return;
         };
@@ -76,7 +74,7 @@ impl ProxyContext {
         let not_before = Instant::now() + if has_hung { PAUSE_AFTER_HUNG_LOGIN } else { Duration::ZERO };
         spawn_once("proxy.check_secondary", async move {
             shared.stop.run_until_cancelled(shared.until_fit(database, secondary, not_before)).await;
-            shared.unfit_secondaries.lock().remove(&secondary);
+            shared.secondaries.lock().take_back(secondary);
             shared.sessions.signal(database);
         });
     }
@@ -101,7 +99,8 @@ impl ClientSession {
     /// chooses anew for each transaction.
     pub(super) fn leave_for_better_replica(&mut self) {
         let Some(server) = self.relay.server.as_ref().filter(|_| self.member.is_none()) else { return };
-        let (slot, stays_until) = (&self.relay.handle, server.since + MIN_STAY);
+        let slot = &self.relay.handle;
+        let stays_until = server.since + MIN_STAY;
         if !self.shared.may_read_at(slot, &self.target, (self.primary, server.is_on_secondary), server.since)
         {
             self.relay.draining = true;
