@@ -64,6 +64,18 @@ def check_pipelines(client_port: str, read_port: str) -> None:
             assert cursor.fetchall()[0][0] >= committed
 
 
+def check_large_objects(read_port: str) -> None:
+    """The driver calls the server's function without a statement."""
+    import psycopg2  # type: ignore[import-untyped]
+
+    try:
+        psycopg2.connect(f"host=127.0.0.1 port={read_port} dbname=app {LOGIN}").lobject(mode="w")
+    except psycopg2.errors.ReadOnlySqlTransaction as error:
+        assert "This is a reading session" in str(error), error
+    else:
+        sys.exit("a reading session has created a large object")
+
+
 class Router:
     def db_for_read(self, model: object, **hints: object) -> str:
         return "reading"
@@ -105,6 +117,7 @@ def main() -> None:
     client_port, read_port, *jar = sys.argv[1:]
     check_session_attributes(client_port, read_port)
     check_pipelines(client_port, read_port)
+    check_large_objects(read_port)
     check_django(client_port)
     print("libpq and Django read from secondaries")
     if jar:

@@ -50,6 +50,7 @@ async fn scenario(cluster: &mut Cluster) -> anyhow::Result<()> {
     accounting::check(cluster).await.context("accounting")?;
     faults::conflicts(cluster).await.context("recovery conflicts")?;
     faults::stuck_reader(cluster).await.context("a client that does not read")?;
+    faults::refused_logins(cluster).await.context("a secondary that refuses a login")?;
     faults::lost_secondary(cluster).await.context("a lost secondary")?;
     let read_port = faults::vacuum_goes_on(cluster).await.context("vacuum")?;
     sessions::drivers(cluster, read_port).await.context("drivers")

@@ -1,13 +1,15 @@
 //! Reading sessions beside secondaries that lag or die, and readers that get in the way.
 
-use super::{count_up, expect_count, is_on_secondary, reader, replicas, until_on_secondary, writer};
+use super::{
+    READING_NAME, count_up, expect_count, is_on_secondary, reader, replicas, until_on_secondary, writer,
+};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::process::{self, OsProcess};
 use quorate_integration::sql::{TestSession, expect_sqlstate};
-use quorate_integration::{Cluster, DEMO_DATABASE, copies, nemesis, ports, size, wait};
+use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, ports, size, wait};
 
 /// Far more than the buffers between a backend and its client hold.
 const ENDLESS_RESULT: &str = "SELECT filler, generate_series(1, 1000000000) FROM wide";
@@ -93,6 +95,22 @@ pub async fn stuck_reader(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Each replica counts a role's connections by itself, so each further login is refused by one more of them.
+pub async fn refused_logins(cluster: &Cluster) -> anyhow::Result<()> {
+    let [primary, secondary, _] = replicas(cluster).await?;
+    let role = "CREATE ROLE analyst LOGIN PASSWORD 'analyst' CONNECTION LIMIT 1";
+    writer(cluster, &primary).await?.run(role).await?;
+    let analyst = Endpoint::new(cluster.node(&secondary.node)?.client, "analyst", "analyst", READING_NAME);
+    let mut sessions = Vec::new();
+    for number in 1..=3 {
+        let session = analyst.session().await.with_context(|| format!("login {number}"))?;
+        // A transaction keeps the session on its replica.
+        session.run("BEGIN; SELECT 1").await?;
+        sessions.push(session);
+    }
+    expect_sqlstate(analyst.connect().await, "53300", "a login that every replica refuses").map(drop)
+}
+
 pub async fn lost_secondary(cluster: &Cluster) -> anyhow::Result<()> {
     let [primary, secondary, other] = replicas(cluster).await?;
     let writer = writer(cluster, &primary).await?;
@@ -129,7 +147,8 @@ pub async fn vacuum_goes_on(cluster: &mut Cluster) -> anyhow::Result<(String, u1
 
     cluster.stop_node(&away.node).await?;
     until_vacuum_can_remove_new_rows(cluster, &primary).await.context("with a secondary away")?;
-    let (config, port) = (cluster.node(&away.node)?.config.clone(), ports::free_one()?);
+    let config = cluster.node(&away.node)?.config.clone();
+    let port = ports::free_one()?;
     let with_port = format!("[listen]\nreads = \"127.0.0.1:{port}\"\n");
     std::fs::write(&config, std::fs::read_to_string(&config)?.replace("[listen]\n", &with_port))?;
     cluster.start_node(&away.node).await?;
@@ -139,7 +158,8 @@ pub async fn vacuum_goes_on(cluster: &mut Cluster) -> anyhow::Result<(String, u1
 /// SIGSTOP stands for a C function that never looks at signals.
 pub async fn frozen_readers(cluster: &Cluster) -> anyhow::Result<()> {
     let [primary, first, second] = replicas(cluster).await?;
-    let (mut sessions, mut backends) = (Vec::new(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut backends = Vec::new();
     for secondary in [&first, &second] {
         let session = transaction_on_secondary(cluster, secondary).await?;
         let pid = copies::query(
