@@ -44,6 +44,7 @@ pub mod ports;
 mod preloaded;
 pub mod process;
 pub mod proxies;
+pub mod ratio;
 pub mod regions;
 pub mod scratch;
 pub mod service;

@@ -110,15 +110,35 @@ pub fn all() -> Vec<OsProcess> {
 
 /// The processor time that these processes have used so far, in all their threads.
 pub fn cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
+    pids.iter().map(|pid| sum_times(*pid, 2)).sum()
+}
+
+/// Also that of the children which they have reaped. So a process that exits still counts if its parent does.
+pub fn cpu_time_with_children(processes: &[OsProcess]) -> Duration {
+    processes.iter().filter_map(|process| sum_times(process.pid, 4).ok()).sum()
+}
+
+/// Adds `count` of the fields 14 to 17 in proc(5): user and system time, and the same of reaped children.
+fn sum_times(pid: u32, count: usize) -> anyhow::Result<Duration> {
     // `USER_HZ` is 100 on all supported architectures.
     const TICK: Duration = Duration::from_millis(10);
-    let of = |pid: &u32| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // Fields 14 and 15 in proc(5); the second is the name in parentheses.
-        let fields = stat.rsplit_once(')').context("a malformed stat")?.1.split_ascii_whitespace();
-        Ok(TICK * fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
-    };
-    pids.iter().map(of).sum()
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    // The second field is the name in parentheses.
+    let fields = stat.rsplit_once(')').context("a malformed stat")?.1.split_ascii_whitespace();
+    Ok(TICK * fields.skip(11).take(count).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
+}
+
+/// How often the living threads of these processes have slept, and so been woken.
+pub fn wake_ups(pids: &[u32]) -> anyhow::Result<u64> {
+    let mut total = 0;
+    for pid in pids {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+            let Ok(status) = std::fs::read_to_string(thread?.path().join("status")) else { continue };
+            let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+            total += count.context("a malformed status")?.trim().parse::<u64>()?;
+        }
+    }
+    Ok(total)
 }
 
 pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {

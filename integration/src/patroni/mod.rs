@@ -192,6 +192,10 @@ impl Patroni {
         .await
     }
 
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     pub fn index(&self, name: &str) -> anyhow::Result<usize> {
         self.nodes.iter().position(|n| n.name == name).with_context(|| format!("no node is named {name}"))
     }

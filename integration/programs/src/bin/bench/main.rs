@@ -3,6 +3,7 @@
 
 mod chart;
 mod cpu_quota;
+mod event_counter;
 mod failover_report;
 mod kinds;
 mod reads;

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::plain_postgres::PlainCluster;
+use quorate_integration::ratio::Ratio;
 use quorate_integration::sql::TestSession;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, pgbench, ports, proxies, wait};
 use std::convert::Infallible;
@@ -49,7 +50,7 @@ pub async fn measure(
         pgbench::fill(&side.writes.url(), SCALE).await?;
         side.writes.session().await?.run("CREATE TABLE counter AS SELECT 0 AS n").await?;
     }
-    let mut report = table(["Reads by key, 16 clients", "Standby, a second", "Quorate", "Ratio", "Range"], 1);
+    let mut report = table(["Reads by key, 16 clients", "Standby, a second", "Quorate", "Ratio"], 1);
     for (at, mode) in ["session", "transaction"].into_iter().enumerate() {
         set(cluster, &format!("pool_mode = '{mode}'")).await?;
         for has_writer in [false, true] {
@@ -101,7 +102,7 @@ async fn compare(
     name: &str,
     turns: u32,
     run: impl AsyncFn(usize) -> anyhow::Result<f64>,
-) -> anyhow::Result<[String; 5]> {
+) -> anyhow::Result<[String; 4]> {
     let mut runs = [Vec::new(), Vec::new()];
     for turn in 0..turns as usize {
         for side in [turn % 2, (turn + 1) % 2] {
@@ -109,11 +110,9 @@ async fn compare(
             runs[side].push(run(side).await?);
         }
     }
-    let ratios = Vec::from_iter(runs[1].iter().zip(&runs[0]).map(|(second, first)| second / first));
-    let (low, high) =
-        ratios.iter().fold((f64::MAX, 0_f64), |(low, high), ratio| (low.min(*ratio), high.max(*ratio)));
+    let ratio = Ratio::of_turns(runs[1].iter().zip(&runs[0]).map(|(second, first)| second / first));
     let [first, second] = runs.map(|all| format!("{:.0}", median(all)));
-    Ok([name.to_owned(), first, second, format!("{:.2}", median(ratios)), format!("{low:.2} to {high:.2}")])
+    Ok([name.to_owned(), first, second, ratio.to_string()])
 }
 
 async fn session_on_standby(reads: &Endpoint) -> anyhow::Result<TestSession> {
@@ -178,8 +177,7 @@ async fn heavy_reads(cluster: &Cluster, plan: &ReadsPlan) -> anyhow::Result<Stri
         let runs = urls.iter().map(|url| pgbench::run(url, &args, HEAVY_CLIENTS / urls.len(), plan.seconds));
         anyhow::Ok(try_join_all(runs).await?.iter().map(|run| run.tps).sum())
     };
-    let mut report =
-        table(["Heavy reads", "The primary alone, a second", "All three replicas", "Ratio", "Range"], 1);
+    let mut report = table(["Heavy reads", "The primary alone, a second", "All three replicas", "Ratio"], 1);
     report.add_row(compare(&format!("{cores:.2} cores for each node"), plan.turns, run).await?);
     for quota in &quotas {
         ensure!(quota.has_throttled()?, "a node has never reached its share of CPU");
@@ -189,7 +187,7 @@ async fn heavy_reads(cluster: &Cluster, plan: &ReadsPlan) -> anyhow::Result<Stri
 
 async fn failovers(cluster: &Cluster, plan: &ReadsPlan) -> anyhow::Result<String> {
     eprintln!("failovers with stuck readers");
-    let mut report = table(["Failover", "Without readers, ms", "With stuck readers", "Ratio", "Range"], 1);
+    let mut report = table(["Failover", "Without readers, ms", "With stuck readers", "Ratio"], 1);
     let run = async |side: usize| failover_ms(cluster, side == 1).await;
     report.add_row(compare("from the kill to the next commit", plan.turns, run).await?);
     Ok(report.to_string())

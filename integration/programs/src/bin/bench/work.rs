@@ -2,13 +2,16 @@
 //! with HAProxy before PgBouncer.
 
 use crate::Contender;
+use crate::event_counter::{EventCounter, EventCounts};
 use crate::kinds::{self, BenchWorkKind, EntryNode, PoolingMode, name_of};
-use crate::work_report::{WorkReport, WorkRun, WorkSamples};
+use crate::work_report::{SideSamples, WorkReport, WorkRun, WorkSamples};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::patroni::{POOLED_DATABASE, Patroni};
+use quorate_integration::pgbench::PgbenchResult;
 use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, pgbench, process};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const PEER: &str = "Patroni";
@@ -18,6 +21,8 @@ const ATTEMPTS: usize = 3;
 const QUIET_SHARE: f64 = 0.8;
 const SETTLE_STEP: Duration = Duration::from_millis(100);
 const SETTLE_LIMIT: Duration = Duration::from_secs(3);
+const COUNTING_FAILED: &str =
+    "counting needs root, perf and a daemon with its symbols; --no-counts leaves it out";
 
 #[derive(Debug, clap::Args)]
 pub struct WorkOptions {
@@ -25,7 +30,7 @@ pub struct WorkOptions {
     #[arg(long, default_value_t = 2)]
     pub seconds: u64,
     /// Runs of each side.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     repeats: u16,
     /// Only these kinds of work.
     #[arg(long = "kind", value_delimiter = ',')]
@@ -39,6 +44,9 @@ pub struct WorkOptions {
     /// No client uses TLS, nor do Patroni's standbys. Quorate's nodes still do among themselves.
     #[arg(long = "no-tls", action = clap::ArgAction::SetFalse)]
     pub tls: bool,
+    /// Does not count system calls and allocations, which needs root and perf.
+    #[arg(long = "no-counts", action = clap::ArgAction::SetFalse)]
+    counts: bool,
 }
 
 /// The chosen values, or else all.
@@ -53,6 +61,10 @@ struct WayIn {
     endpoint: Endpoint,
     /// The proxies on the way.
     pids: Vec<u32>,
+    /// The processes whose events are counted: the peer's proxies, or all of Quorate's daemons.
+    counted: Vec<u32>,
+    /// Every process of the side works below it.
+    directory: PathBuf,
 }
 
 /// The peer's comes first.
@@ -66,11 +78,9 @@ async fn ways_in(
     let proxies = if entry == EntryNode::Primary { &[pgbouncer][..] } else { &[haproxy, pgbouncer] };
     let database = if mode == PoolingMode::Session { "app" } else { POOLED_DATABASE };
     let endpoint = Endpoint::new(proxies[0].port, "demo", "demo", database);
-    let mut ways = vec![WayIn {
-        side: PEER.to_owned(),
-        endpoint,
-        pids: proxies.iter().map(|proxy| proxy.pid).collect(),
-    }];
+    let pids = Vec::from_iter(proxies.iter().map(|proxy| proxy.pid));
+    let directory = peer.directory().to_owned();
+    let mut ways = vec![WayIn { side: PEER.to_owned(), endpoint, counted: pids.clone(), pids, directory }];
     for Contender { name, cluster } in all {
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut nodes = vec![cluster.node(&view.primary()?.node)?.clone()];
@@ -85,6 +95,8 @@ async fn ways_in(
             side: name.clone(),
             endpoint: nodes[0].app(),
             pids: nodes.iter().map(|node| node.pid).collect(),
+            counted: cluster.nodes().iter().map(|node| node.pid).collect(),
+            directory: cluster.directory().to_owned(),
         });
     }
     Ok(ways)
@@ -130,29 +142,68 @@ async fn take_turns(
     ways: &[WayIn],
     kind: BenchWorkKind,
     options: &WorkOptions,
-) -> anyhow::Result<Vec<(String, Vec<WorkRun>)>> {
+) -> anyhow::Result<Vec<SideSamples>> {
     let (protocol, clients, statements) = kind.script();
     let script = tempfile::NamedTempFile::new()?;
     std::fs::write(&script, statements)?;
     let args = ["-M", protocol, "-f", &script.path().to_string_lossy(), "-j", "1", "--sampling-rate", "0.01"];
-    let url = |way: &WayIn| way.endpoint.url() + if options.tls { "?sslmode=require" } else { "" };
-    let mut sides = Vec::from_iter(ways.iter().map(|way| (way.side.clone(), Vec::new())));
+    let run = async |way: &WayIn, seconds| {
+        let url = way.endpoint.url() + if options.tls { "?sslmode=require" } else { "" };
+        let result = pgbench::run(&url, &args, clients, seconds).await;
+        result.with_context(|| format!("{}, {}", way.side, name_of(&kind)))
+    };
+    let clean_up = async |way: &WayIn| way.endpoint.session().await?.run(kinds::CLEAN_UP).await;
+    let mut sides = Vec::from_iter(ways.iter().map(|way| SideSamples::named(&way.side)));
     for repeat in 0..usize::from(options.repeats) {
         for turn in 0..ways.len() {
             let at = (turn + repeat) % ways.len();
-            let way = &ways[at];
-            settle().await?;
-            let before = process::cpu_time(&way.pids)?;
-            let run = pgbench::run(&url(way), &args, clients, options.seconds).await;
-            let run = run.with_context(|| format!("{}, {}", way.side, name_of(&kind)))?;
-            let cpu = process::cpu_time(&way.pids)?.saturating_sub(before);
-            sides[at]
-                .1
-                .push(WorkRun { tps: run.tps, cpu_us: cpu.as_secs_f64() * 1e6 / run.transactions.max(1.0) });
-            way.endpoint.session().await?.run(kinds::CLEAN_UP).await?;
+            sides[at].runs.push(time(&ways[at], run(&ways[at], options.seconds)).await?);
+            clean_up(&ways[at]).await?;
         }
     }
+    for (way, side) in ways.iter().zip(&mut sides).filter(|_| options.counts) {
+        side.counts = Some(count(way, run(way, options.seconds)).await.context(COUNTING_FAILED)?);
+        clean_up(way).await?;
+    }
     Ok(sides)
+}
+
+async fn time(
+    way: &WayIn,
+    run: impl Future<Output = anyhow::Result<PgbenchResult>>,
+) -> anyhow::Result<WorkRun> {
+    let stack_cpu = || process::cpu_time_with_children(&process::under(&way.directory));
+    settle().await?;
+    let stack_before = stack_cpu();
+    let cpu_before = process::cpu_time(&way.pids)?;
+    let wake_ups_before = process::wake_ups(&way.counted)?;
+    let run = run.await?;
+    let wake_ups = process::wake_ups(&way.counted)?.saturating_sub(wake_ups_before);
+    let cpu = process::cpu_time(&way.pids)?.saturating_sub(cpu_before);
+    // Replay that the run has left to do is part of its cost.
+    settle().await?;
+    let stack = stack_cpu().saturating_sub(stack_before);
+    let transactions = run.transactions.max(1.0);
+    Ok(WorkRun {
+        tps: run.tps,
+        cpu_us: cpu.as_secs_f64() * 1e6 / transactions,
+        stack_cpu_us: stack.as_secs_f64() * 1e6 / transactions,
+        wake_ups: wake_ups as f64 / transactions,
+    })
+}
+
+/// For each transaction.
+async fn count(
+    way: &WayIn,
+    run: impl Future<Output = anyhow::Result<PgbenchResult>>,
+) -> anyhow::Result<EventCounts> {
+    let counter = EventCounter::new(&way.counted, way.side != PEER).await?;
+    let (run, all) = counter.during(run).await?;
+    let transactions = run?.transactions.max(1.0);
+    Ok(EventCounts {
+        system_calls: all.system_calls / transactions,
+        allocations: all.allocations / transactions,
+    })
 }
 
 /// Waits a little for what a run has left to do, such as replay, so that the next side does not pay for it.
