@@ -13,7 +13,7 @@ const T_95: [(usize, f64); 14] = [
 #[derive(Clone, Copy, Debug)]
 pub struct Ratio {
     log: f64,
-    /// Of `log`, not of one turn.
+    /// The variance of `log`, not of one turn.
     variance: f64,
     degrees_of_freedom: usize,
 }

@@ -66,7 +66,7 @@ def check_pipelines(client_port: str, read_port: str) -> None:
 
 def check_large_objects(read_port: str) -> None:
     """The driver calls the server's function without a statement."""
-    import psycopg2  # type: ignore[import-untyped]
+    import psycopg2
 
     try:
         psycopg2.connect(f"host=127.0.0.1 port={read_port} dbname=app {LOGIN}").lobject(mode="w")

@@ -17,7 +17,7 @@ pub struct WorkRun {
     pub tps: f64,
     /// Of the proxies on the way. A daemon's includes its other work, such as shipping WAL.
     pub cpu_us: f64,
-    /// Of all the side's processes, PostgreSQL's among them.
+    /// The CPU time of all the side's processes, PostgreSQL's among them.
     pub stack_cpu_us: f64,
     pub wake_ups: f64,
 }
