@@ -1,6 +1,7 @@
 //! Typed access to the admin port. Columns are read by name, as operators' scripts read them.
 
 use crate::node::Node;
+use crate::partial_faults::is_injected_damage;
 use crate::sql::{Endpoint, TestSession, error_text};
 use crate::wait;
 use anyhow::{Context, bail, ensure};
@@ -223,9 +224,10 @@ impl AdminClient {
         .await
     }
 
-    /// An event that tells of a damaged replica, if there is one.
+    /// An event that tells of a damaged replica, unless it is about a file that a partial fault has made unreadable.
     pub async fn damage(&self) -> anyhow::Result<Option<AdminRow>> {
-        let events = self.rows("SHOW EVENTS").await?;
+        let mut events = self.rows("SHOW EVENTS").await?;
+        events.retain(|row| !row.text("reason").is_ok_and(|reason| is_injected_damage(&reason)));
         Ok(events.into_iter().find(|row| row.text("event").is_ok_and(|event| event == "damaged")))
     }
 

@@ -13,6 +13,7 @@ mod trial;
 pub use catalogue::PartialFault;
 pub use clients::{ClientOutage, MeteredNode, OutageMeter, WatchTimes};
 pub use inject::{ActivePartialFault, FaultSite};
+pub use postgres::is_injected_damage;
 pub use status::StatusFindings;
 pub use testbed::NamespaceCluster;
 pub use trial::{TrialResult, TrialTarget, run_trial};

@@ -64,6 +64,11 @@ pub fn delete_shared_memory(machine: &NetworkNamespace) -> anyhow::Result<usize>
     Ok(deleted)
 }
 
+/// Whether this reason of a `damaged` event is the work of [`UnreadableFiles`].
+pub fn is_injected_damage(reason: &str) -> bool {
+    reason.contains("permissions of base/") && reason.contains(&format!("/{CATALOG_FILE} "))
+}
+
 /// The files stay open, so that the undo works after a rebuild has deleted them, and leaves their successors alone.
 pub struct UnreadableFiles(Vec<(File, Permissions)>);
 
