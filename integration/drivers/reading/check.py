@@ -70,7 +70,7 @@ def check_large_objects(read_port: str) -> None:
 
     try:
         psycopg2.connect(f"host=127.0.0.1 port={read_port} dbname=app {LOGIN}").lobject(mode="w")
-    except psycopg2.errors.ReadOnlySqlTransaction as error:
+    except psycopg2.OperationalError as error:
         assert "This is a reading session" in str(error), error
     else:
         sys.exit("a reading session has created a large object")

@@ -2,6 +2,9 @@
 
 require "active_record"
 
+# As in a new application of Rails 6.1. Later versions have only this mode.
+ActiveRecord::Base.try(:legacy_connection_handling=, false)
+
 database = { adapter: "postgresql", host: "127.0.0.1", port: ARGV.fetch(0), username: "demo", password: "demo" }
 ActiveRecord::Base.configurations = {
   "default_env" => {
@@ -20,7 +23,7 @@ class Memo < ApplicationRecord; end
 ApplicationRecord.connection.create_table(:memos)
 on_secondary = 20.times.count do
   id = Memo.create!.id
-  ActiveRecord::Base.connected_to(role: :reading) do
+  ApplicationRecord.connected_to(role: :reading) do
     Memo.find(id)
     Memo.connection.select_value("SELECT pg_is_in_recovery()")
   end

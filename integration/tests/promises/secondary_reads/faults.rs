@@ -98,12 +98,14 @@ pub async fn stuck_reader(cluster: &Cluster) -> anyhow::Result<()> {
 /// Each replica counts a role's connections by itself, so each further login is refused by one more of them.
 pub async fn refused_logins(cluster: &Cluster) -> anyhow::Result<()> {
     let [primary, secondary, _] = replicas(cluster).await?;
-    let role = "CREATE ROLE analyst LOGIN PASSWORD 'analyst' CONNECTION LIMIT 1";
+    let role = "CREATE ROLE analyst LOGIN PASSWORD 'analyst' CONNECTION LIMIT 1; GRANT CONNECT ON DATABASE app TO analyst";
     writer(cluster, &primary).await?.run(role).await?;
     let analyst = Endpoint::new(cluster.node(&secondary.node)?.client, "analyst", "analyst", READING_NAME);
     let mut sessions = Vec::new();
     for number in 1..=3 {
-        let session = analyst.session().await.with_context(|| format!("login {number}"))?;
+        // A secondary that has lagged, as behind the stuck reader, takes no session until it passes a check.
+        let session =
+            wait::until(&format!("login {number}"), HEAL_LIMIT, async || Ok(analyst.session().await)).await?;
         // A transaction keeps the session on its replica.
         session.run("BEGIN; SELECT 1").await?;
         sessions.push(session);
