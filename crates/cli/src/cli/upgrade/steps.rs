@@ -3,7 +3,7 @@
 use super::UpgradeArgs;
 use super::plan::{UpgradeGoal, UpgradeNode};
 use super::port::{Hopeless, UpgradePort, is_refusal, until, wait};
-use super::view::ShownRow;
+use super::view::{RecentSleepers, ShownRow};
 use crate::cli::output::say;
 use crate::failure::reason;
 use anyhow::{Context, anyhow, ensure};
@@ -30,6 +30,7 @@ pub struct UpgradeRun<'a> {
     has_claim: Cell<bool>,
     /// The nodes whose trials are being extended.
     vouched: RefCell<Vec<String>>,
+    sleepers: RefCell<RecentSleepers>,
 }
 
 impl<'a> UpgradeRun<'a> {
@@ -41,6 +42,7 @@ impl<'a> UpgradeRun<'a> {
             id: format!("{:016x}", rand::random::<u64>()),
             has_claim: Cell::new(false),
             vouched: RefCell::default(),
+            sleepers: RefCell::default(),
         }
     }
 
@@ -163,6 +165,7 @@ impl<'a> UpgradeRun<'a> {
             }
         }
         let cluster = self.port.cluster().await?;
+        let cluster = self.sleepers.borrow_mut().leave_out(cluster, Instant::now().into_std());
         let check = |node| cluster.check_health(UpgradeNode::name(node), self.goal.version(node));
         nodes.iter().try_for_each(check).map_err(anyhow::Error::msg)
     }

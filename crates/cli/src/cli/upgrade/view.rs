@@ -3,9 +3,12 @@
 //! It reads only columns that the previous release has too.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 /// Running copies that must stay: a primary, and a secondary that acknowledges its commits.
 const COPIES_THAT_STAY: usize = 2;
+/// How long a database may take to wake before it counts as unhealthy.
+const WAKE_GRACE: Duration = Duration::from_secs(30);
 
 /// A row of a result. NULL and a missing column are empty.
 #[derive(Clone, Debug, Default)]
@@ -29,9 +32,14 @@ impl ShownRow {
         self.get("state") == "alive" && !self.get("disk").is_empty()
     }
 
-    /// Of a replica.
+    /// Whether this database sleeps, or is a copy of another region's.
+    fn needs_no_primary(&self) -> bool {
+        matches!(self.get("phase"), "asleep" | "following")
+    }
+
+    /// Whether this replica counts towards a quorum. A sleeping one is shown as asleep only if its node answers.
     fn counts(&self) -> bool {
-        self.get("state") == "running" && self.get("role") != "learner"
+        matches!(self.get("state"), "running" | "asleep") && self.get("role") != "learner"
     }
 }
 
@@ -78,7 +86,7 @@ impl ShownCluster {
             if !here.counts() && elsewhere <= COPIES_THAT_STAY {
                 return Err(format!("the {} of {name} on {node} is {}", here.get("role"), here.get("state")));
             }
-            if database.get("open") != "true" {
+            if database.get("open") != "true" && !database.needs_no_primary() {
                 return Err(format!("{name} is not open"));
             }
         }
@@ -106,11 +114,26 @@ impl ShownCluster {
                     "without {node}, {name} has fewer than {COPIES_THAT_STAY} running copies"
                 ));
             }
-            if database.get("phase") != "stable" {
+            if database.get("phase") != "stable" && !database.needs_no_primary() {
                 return Err(format!("{name} is {}", database.get("phase")));
             }
         }
         Ok(())
+    }
+}
+
+/// When each database was last seen asleep.
+#[derive(Default)]
+pub struct RecentSleepers(BTreeMap<String, Instant>);
+
+impl RecentSleepers {
+    /// Leaves out the databases that sleep or have just woken. Otherwise a cluster in which some database wakes every
+    /// minute would never stay healthy for long enough.
+    pub fn leave_out(&mut self, mut cluster: ShownCluster, now: Instant) -> ShownCluster {
+        let asleep = cluster.databases.iter().filter(|(_, (database, _))| database.get("phase") == "asleep");
+        self.0.extend(asleep.map(|(name, _)| (name.clone(), now)));
+        cluster.databases.retain(|name, _| self.0.get(name).is_none_or(|seen| now - *seen > WAKE_GRACE));
+        cluster
     }
 }
 
@@ -166,6 +189,31 @@ pub mod tests {
             Ok(())
         );
         assert_eq!(cluster("", "phase=creating", "state=absent", &[]).check_health("n3", "1"), Ok(()));
+    }
+
+    #[test]
+    fn sleepers_and_copies_of_another_region_are_no_obstacle() {
+        for (database, copy) in
+            [("phase=asleep,open=false", "state=asleep"), ("phase=following,open=false", "")]
+        {
+            let shown = cluster("", database, copy, &[]);
+            assert_eq!((shown.check_health("n3", "1"), shown.check_stop("n1")), (Ok(()), Ok(())));
+            assert!(cluster("", database, "state=unreachable", &[]).check_stop("n1").is_err());
+        }
+    }
+
+    #[test]
+    fn a_wake_is_unhealthy_only_if_it_lasts() {
+        let began = Instant::now();
+        let mut sleepers = RecentSleepers::default();
+        let mut is_healthy = |phase: &str, after: Duration| {
+            let shown = cluster("", &format!("phase={phase},open=false"), "state=stopped", &[]);
+            sleepers.leave_out(shown, began + after).check_health("n3", "1").is_ok()
+        };
+        assert!(!is_healthy("electing", Duration::ZERO));
+        assert!(is_healthy("asleep", Duration::ZERO));
+        assert!(is_healthy("electing", WAKE_GRACE));
+        assert!(!is_healthy("waking", 2 * WAKE_GRACE));
     }
 
     #[test]
