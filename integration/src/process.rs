@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -128,17 +129,18 @@ fn sum_times(pid: u32, count: usize) -> anyhow::Result<Duration> {
     Ok(TICK * fields.skip(11).take(count).map(str::parse::<u32>).sum::<Result<u32, _>>()?)
 }
 
-/// How often the living threads of these processes have slept, and so been woken.
-pub fn wake_ups(pids: &[u32]) -> anyhow::Result<u64> {
-    let mut total = 0;
+/// How often each living thread of these processes has slept, and so been woken.
+pub fn wake_ups(pids: &[u32]) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
+    let mut by_thread = BTreeMap::new();
     for pid in pids {
         for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-            let Ok(status) = std::fs::read_to_string(thread?.path().join("status")) else { continue };
+            let thread = thread?.path();
+            let Ok(status) = std::fs::read_to_string(thread.join("status")) else { continue };
             let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-            total += count.context("a malformed status")?.trim().parse::<u64>()?;
+            by_thread.insert(thread, count.context("a malformed status")?.trim().parse()?);
         }
     }
-    Ok(total)
+    Ok(by_thread)
 }
 
 pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {

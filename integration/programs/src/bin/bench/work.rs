@@ -110,6 +110,9 @@ pub async fn measure(
 ) -> anyhow::Result<()> {
     report.tls = options.tls;
     for way in ways_in(all, peer, PoolingMode::Session, EntryNode::Primary).await? {
+        if options.counts {
+            EventCounter::new(&way.counted, way.side != PEER).await.context(COUNTING_FAILED)?;
+        }
         eprintln!("loading {}", way.side);
         pgbench::fill(&way.endpoint.url(), kinds::SCALE).await?;
         way.endpoint.session().await?.run(kinds::SCHEMA).await?;
@@ -162,7 +165,7 @@ async fn take_turns(
         }
     }
     for (way, side) in ways.iter().zip(&mut sides).filter(|_| options.counts) {
-        side.counts = Some(count(way, run(way, options.seconds)).await.context(COUNTING_FAILED)?);
+        side.counts = Some(count(way, run(way, options.seconds)).await?);
         clean_up(way).await?;
     }
     Ok(sides)
@@ -178,7 +181,10 @@ async fn time(
     let cpu_before = process::cpu_time(&way.pids)?;
     let wake_ups_before = process::wake_ups(&way.counted)?;
     let run = run.await?;
-    let wake_ups = process::wake_ups(&way.counted)?.saturating_sub(wake_ups_before);
+    // By thread, because one that has ended would take its earlier wake-ups out of a sum.
+    let since_before =
+        |(thread, count)| u64::saturating_sub(count, *wake_ups_before.get(&thread).unwrap_or(&0));
+    let wake_ups: u64 = process::wake_ups(&way.counted)?.into_iter().map(since_before).sum();
     let cpu = process::cpu_time(&way.pids)?.saturating_sub(cpu_before);
     // Replay that the run has left to do is part of its cost.
     settle().await?;
