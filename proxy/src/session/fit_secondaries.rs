@@ -33,7 +33,7 @@ impl FitSecondaries {
         self.left_out.insert(secondary)
     }
 
-    pub(super) fn take_back(&mut self, secondary: ReplicaId) {
+    pub(super) fn readmit(&mut self, secondary: ReplicaId) {
         self.cached.clear();
         self.left_out.remove(&secondary);
     }

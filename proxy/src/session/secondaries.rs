@@ -74,7 +74,7 @@ impl ProxyContext {
         let not_before = Instant::now() + if has_hung { PAUSE_AFTER_HUNG_LOGIN } else { Duration::ZERO };
         spawn_once("proxy.check_secondary", async move {
             shared.stop.run_until_cancelled(shared.until_fit(database, secondary, not_before)).await;
-            shared.secondaries.lock().take_back(secondary);
+            shared.secondaries.lock().readmit(secondary);
             shared.sessions.signal(database);
         });
     }
