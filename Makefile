@@ -127,6 +127,13 @@ operator-clusters: ## the same on two real clusters (MINUTES=10 SEED=7 ARGS=--ve
 	$(CACHED) debug $(CARGO) build --workspace --bin operator-clusters --bin quorate
 	scripts/in-cpu-group $(CARGO_TARGET_DIR)/debug/operator-clusters $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--from $(SEED)) $(ARGS)
 
+.PHONY: endurance
+endurance: build ## the same for two hours on one pair of clusters, with the release build, 20 tenants and partial faults; needs root (MINUTES=30 SEED=7)
+	@scripts/setup --no-python --majors --namespaces
+	$(CACHED) debug $(CARGO) build --workspace --bin operator-clusters
+	QUORATE_BIN=$(QUORATE) scripts/in-cpu-group $(CARGO_TARGET_DIR)/debug/operator-clusters --endurance --steps 20 \
+		--minutes $(or $(MINUTES),120) $(if $(SEED),--from $(SEED)) $(ARGS)
+
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)
 	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test-all 'cluster fleet'

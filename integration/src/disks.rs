@@ -162,6 +162,11 @@ pub fn free(place: &Path) -> anyhow::Result<u64> {
     Ok(stats.f_bavail * stats.f_frsize)
 }
 
+pub fn used(place: &Path) -> anyhow::Result<u64> {
+    let stats = rustix::fs::statvfs(place)?;
+    Ok((stats.f_blocks - stats.f_bfree) * stats.f_frsize)
+}
+
 /// Keeps a disk full until dropped.
 #[derive(Debug)]
 pub struct DiskFiller(PathBuf);

@@ -76,7 +76,8 @@ impl NetworkNamespace {
         })
     }
 
-    fn enter(&self) -> io::Result<()> {
+    /// Moves the calling thread into this namespace, and with it the threads and processes that it starts later.
+    pub fn enter(&self) -> io::Result<()> {
         Ok(move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 }

@@ -5,6 +5,7 @@ mod admin_steps;
 mod aiming;
 mod checks;
 mod customer_steps;
+mod endurance;
 mod expected;
 mod faults;
 mod readers;
@@ -16,6 +17,7 @@ mod settling;
 mod tenant_steps;
 mod view;
 
+pub use endurance::{EndurancePlan, run_endurance};
 pub use quorate_operator::StatementCounts;
 pub use sequences::{ClusterOperatorPlan, run_sequences};
 
@@ -64,19 +66,24 @@ pub struct ClusterPair {
 impl ClusterPair {
     /// With `is_short_of_memory`, three databases can be awake at a time.
     pub async fn start(is_short_of_memory: bool, shows_steps: bool) -> anyhow::Result<ClusterPair> {
+        let pair = ClusterPair::start_with(ClusterOptions::default(), shows_steps).await?;
+        for side in [East, West].into_iter().filter(|_| is_short_of_memory) {
+            pair.regions.admin(side).await?.rows("ALTER CLUSTER SET awake_memory = '200MB'").await?;
+        }
+        Ok(pair)
+    }
+
+    async fn start_with(options: ClusterOptions, shows_steps: bool) -> anyhow::Result<ClusterPair> {
         let options = ClusterOptions {
             pg_bin: Some(binaries::postgres_major(MAJORS[1])?),
             environment: vec![("QUORATE_DEMO_NO_DATABASE", "true".to_owned())],
-            ..ClusterOptions::default().patient()
+            ..options.patient()
         };
         let regions = LocalRegions::start(scratch::for_tests(), options).await?;
         for side in [East, West] {
             let admin = regions.admin(side).await?;
             admin.rows("ALTER CLUSTER SET sleep_after = '1 hour'").await?;
             admin.rows("ALTER CLUSTER SET secondary_reads = 'on'").await?;
-            if is_short_of_memory {
-                admin.rows("ALTER CLUSTER SET awake_memory = '200MB'").await?;
-            }
         }
         Ok(ClusterPair {
             regions,

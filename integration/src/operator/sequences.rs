@@ -91,16 +91,21 @@ async fn run(
     };
     let Err(error) = outcome.await else { return pair.regions.stop().await.map(|()| None) };
     let check = error.downcast_ref::<OperatorFailure>().map_or(OperatorCheck::Progress, |of| of.check);
-    let mut report = format!("{error:#}\n  {}", pair.transcript.join("\n  "));
-    for side in [East, West].into_iter().filter(|_| is_first) {
-        let cluster = pair.regions.cluster_mut(side);
-        cluster.keep_directory();
-        report += &format!("\nThe logs of {} are in {}.", side.name(), cluster.directory().display());
-    }
-    Ok(Some(FailedRun { check, accepted, report }))
+    Ok(Some(FailedRun { check, accepted, report: pair.report(&error, is_first) }))
 }
 
 impl ClusterPair {
+    /// Describes a failure with the steps before it.
+    pub(super) fn report(&mut self, error: &anyhow::Error, keeps_logs: bool) -> String {
+        let mut report = format!("{error:#}\n  {}", self.transcript.join("\n  "));
+        for side in [East, West].into_iter().filter(|_| keeps_logs) {
+            let cluster = self.regions.cluster_mut(side);
+            cluster.keep_directory();
+            report += &format!("\nThe logs of {} are in {}.", side.name(), cluster.directory().display());
+        }
+        report
+    }
+
     pub async fn set_up(&mut self) -> anyhow::Result<()> {
         self.read_views().await?;
         for step in setup() {

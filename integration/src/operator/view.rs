@@ -10,6 +10,9 @@ use std::time::{Duration, SystemTime};
 /// A listing asks other nodes, some of which may be down.
 pub const LISTING_LIMIT: Duration = Duration::from_secs(30);
 
+/// The operator ignores servers with this prefix, which have workloads and checks of their own.
+pub const RESIDENT_PREFIX: &str = "resident";
+
 /// A server and a database.
 pub type FullName = (String, String);
 
@@ -81,13 +84,23 @@ pub fn is_drawn((_, database): &FullName) -> bool {
     database != "postgres" && !database.starts_with("upgrade-")
 }
 
+fn is_of_resident(row: &AdminRow) -> bool {
+    ["server", "database"]
+        .iter()
+        .any(|column| row.text(column).is_ok_and(|name| name.starts_with(RESIDENT_PREFIX)))
+}
+
 fn name_in(row: &AdminRow) -> anyhow::Result<FullName> {
     Ok((row.text("server")?, row.text("database")?))
 }
 
 impl RegionView {
     pub async fn read(admin: &AdminClient) -> anyhow::Result<RegionView> {
-        let show = async |what: &str| admin.rows_within(&format!("SHOW {what}"), LISTING_LIMIT).await;
+        let show = async |what: &str| {
+            let mut rows = admin.rows_within(&format!("SHOW {what}"), LISTING_LIMIT).await?;
+            rows.retain(|row| !is_of_resident(row));
+            anyhow::Ok(rows)
+        };
         let mut view = RegionView::default();
         // First, so that the other listings have the result of every operation that is not listed.
         for row in show("OPERATIONS ALL").await? {

@@ -16,7 +16,8 @@ use std::time::Duration;
 const EFFECT_LIMIT: Duration = Duration::from_secs(30);
 const SLOW_FLUSH: Duration = Duration::from_millis(2200);
 const EVERY_PACKET: &str = "";
-const LARGE: &str = "meta length > 1400";
+pub(super) const LARGE: &str = "meta length > 1400";
+pub(super) const ONE_IN_FOUR: &str = "numgen random mod 100 < 25";
 /// Servers listen below the ports that the kernel gives to outgoing connections.
 const TO_SERVER: &str = "tcp dport < 32768";
 
@@ -32,7 +33,7 @@ pub struct FaultSite<'a> {
 
 pub struct ActivePartialFault<'a>(Effect<'a>);
 
-enum Effect<'a> {
+pub(super) enum Effect<'a> {
     Filter(FirewallRules),
     Bandwidth(BandwidthLimit),
     Frozen(FrozenDisk),
@@ -44,10 +45,20 @@ enum Effect<'a> {
     Irreversible(usize, &'static str),
 }
 
+impl<'a> Effect<'a> {
+    pub(super) fn stop(processes: Vec<OsProcess>) -> anyhow::Result<Effect<'a>> {
+        process::stop(&processes).map(|()| Effect::Stopped(processes))
+    }
+}
+
 impl<'a> ActivePartialFault<'a> {
     /// Returns once the fault has had an effect.
     pub async fn begin(fault: PartialFault, site: &FaultSite<'a>) -> anyhow::Result<ActivePartialFault<'a>> {
-        let injected = ActivePartialFault(inject(fault, site).await?);
+        ActivePartialFault::await_effect(inject(fault, site).await?).await
+    }
+
+    pub(super) async fn await_effect(effect: Effect<'a>) -> anyhow::Result<ActivePartialFault<'a>> {
+        let injected = ActivePartialFault(effect);
         wait::until("an effect of the fault", EFFECT_LIMIT, async || {
             let (count, unit) = injected.evidence()?;
             Ok(if count > 0 { Ok(()) } else { Err(format!("no {unit}")) })
@@ -95,7 +106,6 @@ async fn inject<'a>(fault: PartialFault, site: &FaultSite<'a>) -> anyhow::Result
         FirewallRules::add(&site.victim, peers, inbound, outbound).map(Effect::Filter)
     };
     let both_ways = |expression: &str| filter(&[expression], &[expression]);
-    let stop = |processes: Vec<OsProcess>| process::stop(&processes).map(|()| Effect::Stopped(processes));
     let mount_point = site.disk.as_deref().context("the machine has no disk of its own");
     match fault {
         LargePackets => both_ways(LARGE),
@@ -110,7 +120,7 @@ async fn inject<'a>(fault: PartialFault, site: &FaultSite<'a>) -> anyhow::Result
         NoPacketsOut => filter(&[], &[EVERY_PACKET]),
         ForgottenConnections => both_ways(&network::open_connections(&site.victim)?),
         CutPair => both_ways(EVERY_PACKET),
-        PacketLoss => both_ways("numgen random mod 100 < 25"),
+        PacketLoss => both_ways(ONE_IN_FOUR),
         FlappingLink => {
             let flaps = network::flaps()?;
             let periods = Vec::from_iter(flaps.iter().map(String::as_str));
@@ -130,8 +140,8 @@ async fn inject<'a>(fault: PartialFault, site: &FaultSite<'a>) -> anyhow::Result
             DiskFiller::fill(directory).map(Effect::Full)
         }
         PostmasterSigterm => Ok(Effect::Irreversible(postgres::shut_down(machine).await?, "shutdowns begun")),
-        PostmasterStopped => stop(postgres::postmasters(machine)?),
-        ReplicationStopped => stop(postgres::titled(machine, &["walsender", "walreceiver"])?),
+        PostmasterStopped => Effect::stop(postgres::postmasters(machine)?),
+        ReplicationStopped => Effect::stop(postgres::titled(machine, &["walsender", "walreceiver"])?),
         UnreadableCatalog => UnreadableFiles::of_catalogs(machine).map(Effect::Unreadable),
         SharedMemoryDeleted => {
             Ok(Effect::Irreversible(postgres::delete_shared_memory(machine)?, "files deleted"))

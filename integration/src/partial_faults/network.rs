@@ -31,6 +31,21 @@ impl FirewallRules {
         Ok(filter)
     }
 
+    /// Drops the packets within one namespace that match one of these expressions.
+    pub fn add_on_loopback(
+        namespace: &NetworkNamespace,
+        expressions: &[String],
+    ) -> anyhow::Result<FirewallRules> {
+        let loopback = MachineNetwork { namespace: namespace.clone(), address: "127.0.0.1".to_owned() };
+        let mut filter = FirewallRules(Vec::new());
+        filter.add_rules(
+            &loopback,
+            from_ref(&loopback),
+            &Vec::from_iter(expressions.iter().map(String::as_str)),
+        )?;
+        Ok(filter)
+    }
+
     fn add_rules(
         &mut self,
         receiver: &MachineNetwork,

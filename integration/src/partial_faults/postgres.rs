@@ -15,13 +15,15 @@ const FIRST_USER_OID: u32 = 16_384;
 /// Every new backend opens this file of `pg_am`, and nothing writes to it.
 const CATALOG_FILE: &str = "2601";
 
+pub fn has_title(process: &OsProcess, words: &[&str]) -> bool {
+    let title = process.command.strip_prefix("postgres: ").unwrap_or_default();
+    words.iter().any(|word| title.contains(word))
+}
+
 /// Returns the processes whose title has one of these words.
 pub fn titled(machine: &NetworkNamespace, words: &[&str]) -> anyhow::Result<Vec<OsProcess>> {
     let mut found = process::all();
-    found.retain(|process| {
-        let title = process.command.strip_prefix("postgres: ").unwrap_or_default();
-        words.iter().any(|word| title.contains(word)) && machine.contains(process.pid)
-    });
+    found.retain(|process| has_title(process, words) && machine.contains(process.pid));
     ensure!(!found.is_empty(), "the machine has none of {words:?}");
     Ok(found)
 }
