@@ -5,7 +5,7 @@ mod globals;
 mod interrupt;
 mod jobs;
 mod online;
-mod previous;
+pub mod previous;
 mod resume;
 mod rights;
 mod sources;

@@ -1,9 +1,12 @@
 //! Promise: `quorate upgrade` takes a cluster under load to a new program, from the previous release too, and back if
 //! that program does not work. No acknowledged commit is lost.
 
+mod features;
+
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{AdminClient, AdminRow};
 use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::driver::ProgramOutput;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::upgrade::{self, UPGRADE_LIMIT, UpgradeHook, VERSION};
 use quorate_integration::{
@@ -232,6 +235,18 @@ fn programs(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
         Ok(std::fs::metadata(format!("/proc/{}/exe", line.split(' ').next().context("a pid")?))?.ino())
     };
     cluster.nodes().iter().map(|node| inode(&node.data_dir)).collect()
+}
+
+/// Runs a command of the previous release against the cluster.
+pub async fn previous_quorate(
+    cluster: &Cluster,
+    line: &str,
+    limit: Duration,
+) -> anyhow::Result<ProgramOutput> {
+    let mut command =
+        tokio::process::Command::new(binaries::previous_release()?.context("the previous release")?);
+    command.args(line.split(' ')).env("QUORATE_URL", AdminClient::endpoint(cluster.nodes()[0].admin).url());
+    driver::run(command, "", limit).await
 }
 
 async fn refused(cluster: &Cluster, args: &[&str], why: &str) -> anyhow::Result<()> {

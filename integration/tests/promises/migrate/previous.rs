@@ -1,33 +1,33 @@
-//! An import that the previous release has begun is finished by this one.
+//! An import that the previous release begins and this one finishes.
 
 use super::online::{CHANGES, UNFOLLOWED, has_the_changes, import_of, ledger_on};
 use super::{LIMIT, plain, psql, quorate, says};
 use crate::applications::{expect, login};
+use crate::upgrade::previous_quorate;
 use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, ClusterOptions, binaries, driver, upgrade, with_cluster};
-use std::time::Duration;
-use tokio::process::Command;
+use quorate_integration::{Cluster, Ledger};
 
-#[test]
-#[ignore = "make test-all"]
-fn an_import_of_the_previous_release_finishes() {
-    let Some(previous) = binaries::previous_release().unwrap() else { return };
-    let first = Some(previous.clone());
-    let limit = Some(Duration::from_secs(900));
-    with_cluster(ClusterOptions { nodes: 3, first, limit, ..ClusterOptions::default() }, async |cluster| {
+pub struct PreviousImport {
+    source: PlainCluster,
+    ledger: Ledger,
+}
+
+impl PreviousImport {
+    pub async fn begin(cluster: &Cluster) -> anyhow::Result<PreviousImport> {
         let source = plain(None).await?;
-        let (import, copy) = import_of(cluster, &source);
+        let (import, _) = import_of(cluster, &source);
         psql(&source.url(), UNFOLLOWED).await?;
         source.sql("postgres", "CREATE ROLE leaver LOGIN PASSWORD 'p'")?;
         let ledger = ledger_on(&[source.endpoint()]).await?;
-        let mut command = Command::new(&previous);
-        command
-            .args(import.split(' '))
-            .env("QUORATE_URL", AdminClient::endpoint(cluster.nodes()[0].admin).url());
-        says(&driver::run(command, "", LIMIT).await?, &["follow it until"])?;
+        says(&previous_quorate(cluster, &import, LIMIT).await?, &["follow it until"])?;
+        Ok(PreviousImport { source, ledger })
+    }
 
-        upgrade::from_previous(cluster, Duration::ZERO).await?;
+    pub async fn finish(self, cluster: &Cluster) -> anyhow::Result<()> {
+        let PreviousImport { source, ledger } = self;
+        let (import, copy) = import_of(cluster, &source);
         cluster.wait_healthy("acme.app", 3, HEAL_LIMIT).await?;
         psql(&source.url(), CHANGES).await?;
         psql(&source.url(), "CREATE TABLE added (id int PRIMARY KEY); INSERT INTO added VALUES (7)").await?;
@@ -50,5 +50,5 @@ fn an_import_of_the_previous_release_finishes() {
         expect(&copy.session().await?, "TABLE added", "7").await?;
         expect_sqlstate(login(&copy, "leaver@acme", "p").connect().await, "28P01", "a dropped login")
             .map(drop)
-    });
+    }
 }
