@@ -1,7 +1,6 @@
 //! Typed access to the admin port. Columns are read by name, as operators' scripts read them.
 
 use crate::node::Node;
-use crate::partial_faults::is_injected_damage;
 use crate::sql::{Endpoint, TestSession, error_text};
 use crate::wait;
 use anyhow::{Context, bail, ensure};
@@ -224,11 +223,11 @@ impl AdminClient {
         .await
     }
 
-    /// An event that tells of a damaged replica, unless it is about a file that a partial fault has made unreadable.
-    pub async fn damage(&self) -> anyhow::Result<Option<AdminRow>> {
+    /// The events that tell of a damaged replica.
+    pub async fn damage(&self) -> anyhow::Result<Vec<AdminRow>> {
         let mut events = self.rows("SHOW EVENTS").await?;
-        events.retain(|row| !row.text("reason").is_ok_and(|reason| is_injected_damage(&reason)));
-        Ok(events.into_iter().find(|row| row.text("event").is_ok_and(|event| event == "damaged")))
+        events.retain(|row| row.text("event").is_ok_and(|event| event == "damaged"));
+        Ok(events)
     }
 
     pub async fn nodes(&self) -> anyhow::Result<Vec<NodeRow>> {

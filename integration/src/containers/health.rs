@@ -3,6 +3,7 @@
 use super::engine::{self, docker};
 use super::{ComposeCluster, ContainerState, HEAL_LIMIT, HTTP_PORT};
 use crate::admin::{AdminClient, DatabaseView, ReplicaRow};
+use crate::partial_faults::is_injected_damage;
 use crate::{DEMO_DATABASE, copies, wait};
 use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
@@ -108,7 +109,9 @@ impl ComposeCluster {
     /// A replica that a fault has destroyed is rebuilt, and the cluster is whole again.
     pub async fn ensure_no_damage(&self, node: &str) -> anyhow::Result<()> {
         let ask = async || Ok(self.admin(node).await?.damage().await);
-        let damage = wait::until("the events", HEAL_LIMIT, ask).await?;
+        let mut events = wait::until("the events", HEAL_LIMIT, ask).await?.into_iter();
+        let damage =
+            events.find(|event| !event.text("reason").is_ok_and(|reason| is_injected_damage(&reason)));
         damage.map_or(Ok(()), |event| bail!("a replica was damaged: {event:?}"))
     }
 

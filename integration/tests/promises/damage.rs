@@ -117,7 +117,7 @@ async fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept(cluster: &Clu
     // A restart empties its buffers, and a switchover back makes it the primary again.
     admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), HEAL_LIMIT).await?;
     cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    ensure!(admin.damage().await?.is_none(), "chaos would see damage in a healthy cluster");
+    ensure!(admin.damage().await?.is_empty(), "chaos would see damage in a healthy cluster");
     table.damage(primary, FileDamage::FlipBit(77))?;
     admin
         .run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", primary.node), HEAL_LIMIT)
@@ -127,7 +127,7 @@ async fn a_bad_page_deposes_a_primary_and_the_last_copies_are_kept(cluster: &Clu
     ensure!(error.to_string().contains("invalid page"), "{error}");
     let view = table.until_repaired(cluster, primary).await?;
     admin.until_row("SHOW EVENTS", &[("event", "damaged"), ("reason", "wrong checksum")], HEAL_LIMIT).await?;
-    ensure!(admin.damage().await?.is_some(), "chaos would miss this damage");
+    ensure!(!admin.damage().await?.is_empty(), "chaos would miss this damage");
 
     let primary = view.primary()?;
     admin.rows(&format!("REBUILD REPLICA {DEMO_DATABASE} ON {}", primary.node)).await?;

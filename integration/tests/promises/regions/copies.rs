@@ -293,7 +293,7 @@ fn a_scrub_finds_a_damaged_copy_and_only_that() {
             regions.settle(East).await?;
             ensure!(copies::agree(&west.database(DEMO_DATABASE).await?, damage::DIGEST).await? == digest);
         }
-        ensure!(damage::check(follower).await?.is_empty() && east.damage().await?.is_none());
+        ensure!(damage::check(follower).await?.is_empty() && east.damage().await?.is_empty());
         Ok(())
     });
 }
