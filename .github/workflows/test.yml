@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     container:
       # A newer Rust brings new lints, so it is chosen here.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount disks, make network namespaces, and keep their clusters in memory.
       options: --init --privileged --shm-size 8g
     env:

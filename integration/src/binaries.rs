@@ -19,22 +19,31 @@ pub fn built_quorate() -> anyhow::Result<PathBuf> {
     if is_plain_cargo_test() {
         build_daemon()?;
     }
+    let daemon = output_directory()?.join("quorate");
+    anyhow::ensure!(
+        daemon.is_file(),
+        "{} is missing: run `make build`, or set QUORATE_BIN",
+        daemon.display()
+    );
+    Ok(daemon)
+}
+
+/// Where Cargo puts the programs of this one's profile, such as target/debug.
+pub fn output_directory() -> anyhow::Result<PathBuf> {
     let me = std::env::current_exe().context("where is this program")?;
-    // target/debug/deps/lose_node-…, or target/release/bench
-    for directory in me.ancestors().skip(1).take(2) {
-        let candidate = directory.join("quorate");
-        if candidate.is_file() {
-            return Ok(candidate);
-        }
-    }
-    bail!("no `quorate` beside {}: run `make build`, or set QUORATE_BIN", me.display())
+    Ok(output_directory_of_test(&me).or(me.parent()).context("this program is in no directory")?.to_owned())
+}
+
+/// Cargo leaves tests at target/PROFILE/build/PACKAGE/HASH/out/NAME.
+fn output_directory_of_test(program: &Path) -> Option<&Path> {
+    let build = program.parent().filter(|directory| directory.ends_with("out"))?.ancestors().nth(3)?;
+    build.parent().filter(|_| build.ends_with("build"))
 }
 
 /// Whether `cargo test` runs this program. Unlike `cargo xtask test`, it builds no other package's programs, and runs
 /// tests in parallel.
 pub fn is_plain_cargo_test() -> bool {
-    let is_test =
-        std::env::current_exe().is_ok_and(|me| me.parent().is_some_and(|dir| dir.ends_with("deps")));
+    let is_test = std::env::current_exe().is_ok_and(|me| output_directory_of_test(&me).is_some());
     is_test && std::env::var_os("CARGO").is_some() && std::env::var_os("QUORATE_TEST_SIZE").is_none()
 }
 

@@ -159,9 +159,7 @@ async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<DriverProgram
 
 /// The Rust drivers are built within the workspace's target directory, which clones may share.
 fn rust_target() -> anyhow::Result<PathBuf> {
-    let me = std::env::current_exe().context("where is this program?")?;
-    // target/debug/deps/promises-…
-    Ok(me.ancestors().nth(3).context("a directory of Cargo's output")?.join("drivers"))
+    Ok(crate::binaries::output_directory()?.with_file_name("drivers"))
 }
 
 async fn rust(sources: &Path) -> anyhow::Result<DriverProgram> {

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 use std::ops::Range;

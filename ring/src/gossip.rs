@@ -15,8 +15,8 @@ use foca::{
 use parking_lot::Mutex;
 use quorate_clock::{BootTime, nanos};
 use quorate_model::NodeId;
-use rand_for_foca::SeedableRng;
-use rand_for_foca::rngs::StdRng;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -120,7 +120,7 @@ impl Gossip {
 
     /// Broadcasts a report of this node.
     pub fn publish(&mut self, now: BootTime, verdict: &SuspicionReport, out: &mut Vec<GossipOutput>) {
-        let Ok(bytes) = postcard::to_allocvec(verdict) else { return };
+        let Ok(bytes) = postcard::to_vec(verdict) else { return };
         let result = self.foca.add_broadcast(&bytes).and_then(|_| self.foca.gossip(&mut self.runtime));
         // The handler queues this node's own report too; discard it.
         while self.verdicts.try_recv().is_ok() {}
@@ -238,13 +238,13 @@ impl Invalidates for ReportKey {
 
 impl BroadcastHandler<RingIdentity> for Handler {
     type Key = ReportKey;
-    type Error = postcard::Error;
+    type Error = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
 
     fn receive_item(
         &mut self,
         data: &[u8],
         _: Option<&RingIdentity>,
-    ) -> Result<Option<ReportKey>, postcard::Error> {
+    ) -> Result<Option<ReportKey>, Self::Error> {
         let verdict: SuspicionReport = postcard::from_bytes(data)?;
         let pair = (verdict.subject, verdict.reporter);
         let version = verdict.version();

@@ -18,7 +18,7 @@ impl RingMachine for ThisMachine {
     }
 
     fn random(&mut self) -> u64 {
-        rand_for_foca::random()
+        rand::random()
     }
 
     /// Wall-clock time usually grows between runs; only the ordering of relayed reports relies on that.

@@ -16,7 +16,7 @@
 //! from `incarnation` and `sequence`.
 
 use crate::suspicion::SuspicionReport;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -172,7 +172,7 @@ impl Codec {
         for word in [envelope.from.0, envelope.to.0, envelope.incarnation, envelope.sequence] {
             bytes.extend_from_slice(&word.to_le_bytes());
         }
-        let mut bytes = postcard::to_extend(body, bytes).map_err(|_| PacketError::Body)?;
+        postcard::to_extend(body, &mut bytes).map_err(|_| PacketError::Body)?;
         let body_len = bytes.len() - HEADER;
         if body_len > MAX_BODY {
             return Err(PacketError::TooLarge(body_len));
@@ -259,7 +259,7 @@ mod tests {
     fn release_0_1_reads_what_it_is_sent() {
         let entry = LeaseEntry { database: DatabaseId(7), epoch: Epoch::new(1, 2, 3), replica: ReplicaId(9) };
         let request = LeaseRequest { nonce: 5, lease_us: 6, entries: vec![entry] };
-        let bytes = |body: &Body| postcard::to_allocvec(body).unwrap();
+        let bytes = |body: &Body| postcard::to_vec(body).unwrap();
         assert_eq!(bytes(&Body::NodeLeaseRequest(request.to_node())), [4, 5, 6, 1, 7, 1, 2, 3]);
         assert_eq!(bytes(&Body::LeaseAnswer(LeaseAnswer { nonce: 5, granted: vec![1] })), [5, 5, 1, 1]);
         assert_eq!(bytes(&Body::Gossip(vec![8])), [6, 1, 8]);
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn sizes_are_those_of_postcard() {
         for number in [0, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
-            assert_eq!(varint_len(number), postcard::to_allocvec(&number).unwrap().len(), "{number}");
+            assert_eq!(varint_len(number), postcard::to_vec(&number).unwrap().len(), "{number}");
         }
     }
 

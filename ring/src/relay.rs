@@ -86,7 +86,7 @@ mod tests {
                 let batch = relay.take(relay.next_deadline());
                 assert!(batch.len() <= MAX_BATCH);
                 for body in batch {
-                    assert!(postcard::to_allocvec(&body).unwrap().len() <= MAX_BODY);
+                    assert!(postcard::to_vec(&body).unwrap().len() <= MAX_BODY);
                     let Body::Reports(reports) = body else { panic!("{body:?}") };
                     left += reports.len();
                 }

@@ -58,7 +58,7 @@ impl RateBudget {
         // The closure never declines.
         let _ = self
             .paid_until
-            .fetch_update(Relaxed, Relaxed, |until| Some((until.max(now) + cost).min(now + MAX_DEBT)));
+            .try_update(Relaxed, Relaxed, |until| Some((until.max(now) + cost).min(now + MAX_DEBT)));
         if let Some(debt) = self.debt(now) {
             self.owed_until.store(now + debt, Relaxed);
         }
@@ -75,7 +75,7 @@ impl RateBudget {
         self.total.fetch_add(1, Relaxed);
         let Some(cost) = self.cost(1) else { return true };
         let pay = |until: u64| Some(until.max(now) + cost).filter(|until| *until <= now + self.burst);
-        self.paid_until.fetch_update(Relaxed, Relaxed, pay).is_ok()
+        self.paid_until.try_update(Relaxed, Relaxed, pay).is_ok()
     }
 
     /// How long until the debt is paid, if there is any.

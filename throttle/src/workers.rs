@@ -197,7 +197,7 @@ impl Lane {
     #[inline]
     fn take_own(&self) -> bool {
         let share = self.share.load(Relaxed);
-        self.own.fetch_update(SeqCst, SeqCst, |own| (own < share).then(|| own + 1)).is_ok()
+        self.own.try_update(SeqCst, SeqCst, |own| (own < share).then(|| own + 1)).is_ok()
     }
 
     /// A turn within the share, without a lock.

@@ -36,7 +36,7 @@ impl CpuShare {
             return Duration::ZERO;
         };
         let after = |until: u64| (until.max(now.saturating_sub(used_ns)) + cost).min(now + MAX_DEBT_NS);
-        let before = self.paid_until.fetch_update(Relaxed, Relaxed, |until| Some(after(until)));
+        let before = self.paid_until.try_update(Relaxed, Relaxed, |until| Some(after(until)));
         Duration::from_nanos(after(before.unwrap_or(0)).saturating_sub(now))
     }
 }

@@ -19,24 +19,29 @@ macro_rules! id {
 
 id!(
     /// One machine that runs the daemon. Chosen by the operator, 1 or more.
-    NodeId, "n"
+    NodeId,
+    "n"
 );
 id!(
     /// A logical server: a tenant.
-    ServerId, "s"
+    ServerId,
+    "s"
 );
 id!(
     /// A database: the unit of replication, placement and failover.
-    DatabaseId, "d"
+    DatabaseId,
+    "d"
 );
 id!(
     /// One copy of a database. A rebuilt replica gets a new id, so that no message about a lost replica can
     /// apply to its successor.
-    ReplicaId, "r"
+    ReplicaId,
+    "r"
 );
 id!(
     /// A long-running change, recorded in the map.
-    OperationId, "op"
+    OperationId,
+    "op"
 );
 
 /// Chosen when the map is created. It distinguishes nodes that lost their map and created another.

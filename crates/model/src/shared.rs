@@ -248,8 +248,8 @@ mod tests {
             prop_assert!(earlier.0.iter().eq(&earlier.1), "a copy keeps its entries");
             let differing: Vec<u8> = (0..60).filter(|key| plain.get(key) != earlier.1.get(key)).collect();
             prop_assert_eq!(map.differences(&earlier.0, u8::eq), differing);
-            let bytes = postcard::to_stdvec(&CopyOnWrite::from(map.clone())).unwrap();
-            prop_assert_eq!(&bytes, &postcard::to_stdvec(&plain).unwrap());
+            let bytes = postcard::to_vec(&CopyOnWrite::from(map.clone())).unwrap();
+            prop_assert_eq!(&bytes, &postcard::to_vec(&plain).unwrap());
             prop_assert_eq!(postcard::from_bytes::<ChunkedMap<u8, u8>>(&bytes).unwrap(), map);
         }
     }

@@ -26,7 +26,7 @@ impl PeerProtocol for RaftRequest {
 
 /// The size of a part of a message, without encoding it.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(value).unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }
 
 pub(crate) type AppendReply = AppendEntriesResponse<u64>;

@@ -32,7 +32,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn found(text: &str) -> Option<(String, u32)> {
         SuspectFile::named_in(&format!("ERROR:  could not {text}"))

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::message;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn scan(pieces: &[&[u8]]) -> Result<Vec<(u8, Vec<u8>)>, Malformed> {
         let mut scanner = Scanner::default();

@@ -17,7 +17,7 @@ const FIRST_ALLOCATION_BYTES: usize = 64 * 1024;
 /// Postcard fails only on sequences of unknown length, which no message contains. The result would then be
 /// empty, and the receiver's [`decode`] would reject it.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    match postcard::to_stdvec(value) {
+    match postcard::to_vec(value) {
         Ok(bytes) => Bytes::from(bytes),
         Err(error) => {
             tracing::error!(%error, "a message could not be encoded");
@@ -28,7 +28,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 
 /// The inverse of [`encode`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
-    postcard::from_bytes(bytes).map_err(|error| RpcError(format!("the message cannot be decoded: {error}")))
+    postcard::from_bytes(bytes).map_err(|error| RpcError(format!("the message cannot be decoded: {error:?}")))
 }
 
 /// Reads exactly one frame, so that raw bytes may follow. EOF is `UnexpectedEof` even before the first byte.

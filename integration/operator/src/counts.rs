@@ -32,7 +32,7 @@ impl fmt::Display for StatementCounts {
             [format!("{action:?}"), state.clone(), tally.done.to_string(), tally.refused.to_string()]
         });
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_header(["step", "state of its database", "done", "refused"]);
+        table.load_style(presets::NOTHING).set_header(["step", "state of its database", "done", "refused"]);
         table.add_rows(rows).fmt(f)
     }
 }

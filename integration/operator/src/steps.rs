@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const SERVERS: [&str; 2] = ["shop", "blog"];
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -39,7 +39,7 @@ impl Records {
     pub fn postcard<T: Serialize + DeserializeOwned>(self, label: &str) -> Records {
         self.codec::<T>(
             label,
-            |value| postcard::to_stdvec(&value).ok(),
+            |value| postcard::to_vec(&value).ok(),
             |bytes| postcard::from_bytes(bytes).ok(),
         )
     }
@@ -172,7 +172,7 @@ fn invented<T: DeserializeOwned>(encode: &dyn Fn(T) -> Option<Vec<u8>>) -> Vec<V
 }
 
 fn reading_of<T: Serialize + DeserializeOwned>(value: &T) -> Result<Reading, String> {
-    let bytes = postcard::to_stdvec(value).map_err(undecodable)?;
+    let bytes = postcard::to_vec(value).map_err(undecodable)?;
     let walk = walk::describe::<T>(&bytes).map_err(undecodable)?;
     Ok(Reading { meaning: Some(walk.meaning), variants: walk.variants })
 }

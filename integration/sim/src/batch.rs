@@ -202,7 +202,7 @@ fn percentiles(times_ms: &[u64]) -> String {
 fn report(sum: &Sum, first: u64, took: Duration) {
     let hours = took.as_secs_f64() / 3600.0;
     let mut table = Table::new();
-    table.load_preset(comfy_table::presets::UTF8_BORDERS_ONLY);
+    table.load_style(comfy_table::presets::UTF8_BORDERS_ONLY);
     let mut row = |name: &str, value: String| {
         table.add_row(vec![name.to_owned(), value]);
     };

@@ -5,7 +5,7 @@ use crate::partial_faults::PartialFault;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::{IteratorRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -58,7 +58,7 @@ impl FaultReport {
     /// Gaps and recovery times by kind, in Markdown.
     pub fn table(&self) -> Table {
         let mut table = Table::new();
-        table.load_preset(presets::ASCII_MARKDOWN);
+        table.load_style(presets::ASCII_MARKDOWN);
         table.set_header(["fault", "times", "gap p50", "gap p99", "gap max", "healed p50", "healed max"]);
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);

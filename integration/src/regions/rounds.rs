@@ -8,7 +8,7 @@ use crate::ledger::{self, LedgerPlan, LedgerVerdict, Style};
 use crate::{DEMO_DATABASE, Endpoint, Ledger};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 

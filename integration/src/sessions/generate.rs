@@ -6,7 +6,7 @@ use super::program::{
 };
 use super::requests::{self, ClientModel, GeneratedRequest, RequestMaker};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Faults take seconds, so programs with them are shorter.
 const STEPS: [(ProgramMode, usize); 2] = [(ProgramMode::Session, 60), (ProgramMode::Transaction, 120)];

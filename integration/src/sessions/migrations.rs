@@ -4,7 +4,7 @@
 
 use super::program::{ProgramMessage, Segment};
 use super::requests::{ClientModel, GeneratedRequest};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Names and texts. Each has one parameter, which is a `bigint` until the first migration.

@@ -2,7 +2,7 @@
 //! PostgreSQL defines the expected error.
 
 use super::program::{ProgramMessage, Segment};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeSet;

@@ -16,7 +16,7 @@ use quorate_integration::{
     with_cluster,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, SystemTime};
 
 const SOON: &str = "ALTER DATABASE demo.app SET sleep_after = '1s'";

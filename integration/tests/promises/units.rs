@@ -10,7 +10,7 @@ use quorate_integration::{
     AdminClient, Cluster, ClusterOptions, Endpoint, binaries, nemesis, size, with_cluster,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

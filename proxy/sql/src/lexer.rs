@@ -124,7 +124,7 @@ fn continues_number(byte: u8) -> bool {
 fn find(text: &[u8], at: usize, wanted: impl Fn(u8) -> bool) -> Option<usize> {
     const STEP: usize = 32;
     let mut start = at;
-    for chunk in text[at..].chunks_exact(STEP) {
+    for chunk in text[at..].as_chunks::<STEP>().0 {
         if chunk.iter().fold(false, |found, b| found | wanted(*b)) {
             break;
         }

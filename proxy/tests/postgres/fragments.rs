@@ -4,7 +4,7 @@ use crate::common::raw::{RawClient, message, parse, query, sync};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use socket2::SockRef;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -8,7 +8,6 @@ use metrics::gauge;
 use quorate_model::settings::{MOVES_AT_ONCE, REBUILDS_PER_NODE};
 use quorate_model::{Database, PartitionMap, Phase, ReplicaId, ReplicaReport, RunState, SettingOwner};
 use quorate_tasks::{NextRun, Task, TaskFuture, WorkKind, WorkLimits, WorkQueue, WorkTicket, waiting};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -85,14 +84,14 @@ pub(super) async fn listed_step<T: Send>(
         tokio::select! {
             biased;
             output = work => output,
-            never = report_progress(replica) => match never {},
+            never = report_progress(replica) => never,
         }
     };
     let task = Task::new(name).subject(replica.id).woken_by("reconciler").stuck_after(STALLED_AFTER);
     task.step(Box::pin(watched)).await
 }
 
-async fn report_progress(replica: &LocalReplica) -> Infallible {
+async fn report_progress(replica: &LocalReplica) -> ! {
     let Some(instance) = replica.instance.real() else { return std::future::pending().await };
     let copied = instance.seed_progress();
     let sample = || {

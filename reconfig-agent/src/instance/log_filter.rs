@@ -118,7 +118,7 @@ pub fn filter(message: &str, daemon_role: &str, keeps_errors: bool, out: &mut St
 mod tests {
     use super::*;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const SUPERUSER: &str = "quorate";
 

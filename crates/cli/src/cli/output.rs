@@ -202,7 +202,7 @@ fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> 
         OutputFormat::Table | OutputFormat::Wide => {
             // No borders, so that it can be pasted.
             let mut table = Table::new();
-            table.load_preset(presets::NOTHING).set_header(columns.iter().map(|name| name.to_uppercase()));
+            table.load_style(presets::NOTHING).set_header(columns.iter().map(|name| name.to_uppercase()));
             for row in rows {
                 table.add_row(row.iter().map(|value| printable(&text(value, "-"))));
             }

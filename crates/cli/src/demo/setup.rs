@@ -134,7 +134,7 @@ fn is_not_admitted(error: &anyhow::Error) -> bool {
 
 pub fn table_of(layout: &DemoLayout, nodes: &DemoNodes) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY);
+    table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "client", "admin", "http", "pid", "data"]);
     for c in &layout.nodes {
         table.add_row([

@@ -3,7 +3,7 @@
 use super::{HistoryStore, PERIOD_S, PeriodActivity, SessionSample, SessionWait};
 use quorate_model::DatabaseId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Four sessions are active on average. They run 60 statements of 200 bytes, under five waits.
 pub fn record_busy_hour(store: &HistoryStore, database: DatabaseId, start_s: u64) {

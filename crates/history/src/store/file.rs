@@ -36,7 +36,7 @@ struct BlockHeader {
 }
 
 pub(super) fn encode<T: HourRecord>(record: &T) -> io::Result<Vec<u8>> {
-    let plain = postcard::to_stdvec(record).map_err(io::Error::other)?;
+    let plain = postcard::to_vec(record).map_err(io::Error::other)?;
     let body = zstd::bulk::compress(&plain, zstd::DEFAULT_COMPRESSION_LEVEL)?;
     let words = [MARK].into_iter().chain(record.waits().0).chain([body.len() as u64]);
     let mut block = Vec::from_iter(words.flat_map(u64::to_le_bytes));

@@ -183,7 +183,7 @@ fn recorded_files() {
     let blocked = SessionSample { blocker: Some(Blocker::Backend(backend)), ..waiter("w") };
     let hour =
         DatabaseHour::merged(vec![DatabaseHour::of_second(5, vec![blocked.clone(), blocked, waiter("x")])]);
-    let bytes = postcard::to_stdvec(&hour).unwrap();
+    let bytes = postcard::to_vec(&hour).unwrap();
     assert_eq!(postcard::from_bytes::<DatabaseHour>(&bytes).unwrap(), hour);
     quorate_recorded::records!("history-files")
         .postcard::<DatabaseHour>("database")

@@ -1,5 +1,6 @@
 //! The snapshots of releases 0.1 to 0.8. Each format has the parts of the one before it, followed by its own.
 
+use super::DecodeError;
 use crate::state::{MapState, Recent};
 use crate::types::{LogId, Membership};
 use quorate_model::PartitionMap;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 pub(crate) const FIRST: u8 = 2;
 pub(crate) const LAST: u8 = 9;
 
-pub(super) fn decode(format: u8, mut bytes: &[u8]) -> Result<MapState, postcard::Error> {
+pub(super) fn decode(format: u8, mut bytes: &[u8]) -> Result<MapState, DecodeError> {
     let (mut map, rest) = (PartitionMap::default(), &mut bytes);
     (map.nodes, map.servers, map.databases, map.operations, map.events, map.last_id, map.last_event) =
         next(rest)?;
@@ -29,7 +30,7 @@ pub(super) fn decode(format: u8, mut bytes: &[u8]) -> Result<MapState, postcard:
     Ok(MapState { map: Arc::new(map), recent, last_applied, membership })
 }
 
-fn next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, postcard::Error> {
+fn next<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, DecodeError> {
     let value;
     (value, *bytes) = postcard::take_from_bytes(bytes)?;
     Ok(value)

@@ -4,9 +4,18 @@ pub(crate) mod current;
 pub(crate) mod legacy;
 
 use crate::state::MapState;
+use std::convert::Infallible;
+
+type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+
+/// Only the debug form of postcard's errors has their cause.
+fn undecodable(error: DecodeError) -> String {
+    format!("the snapshot cannot be decoded: {error:?}")
+}
 
 impl MapState {
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         current::encode(self)
     }
 
@@ -14,7 +23,7 @@ impl MapState {
         match bytes.split_first() {
             Some((&current::FORMAT, rest)) => current::decode(rest),
             Some((&format @ (legacy::FIRST..=legacy::LAST), rest)) => {
-                legacy::decode(format, rest).map_err(|error| error.to_string())
+                legacy::decode(format, rest).map_err(undecodable)
             }
             Some((other, _)) => Err(format!("a snapshot of format {other}, not {}", current::FORMAT)),
             None => Err("an empty snapshot".to_owned()),

@@ -120,9 +120,9 @@ impl StoreContents {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, DiskError> {
-    postcard::to_stdvec(value).map_err(|e| DiskError::Content(format!("encoding: {e}")))
+    postcard::to_vec(value).map_err(|e| DiskError::Content(format!("encoding: {e}")))
 }
 
 pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, DiskError> {
-    postcard::from_bytes(bytes).map_err(|e| DiskError::Content(format!("{what} cannot be decoded: {e}")))
+    postcard::from_bytes(bytes).map_err(|e| DiskError::Content(format!("{what} cannot be decoded: {e:?}")))
 }

@@ -139,9 +139,9 @@ async fn a_file_of_the_earlier_format_is_converted() {
             write.open_table(LOG).unwrap();
             let mut meta = write.open_table(META).unwrap();
             let mut put = |key: &str, value: Vec<u8>| drop(meta.insert(key, value.as_slice()).unwrap());
-            put("format", postcard::to_stdvec(&2_u32).unwrap());
-            put("node", postcard::to_stdvec(&1_u64).unwrap());
-            put("vote", postcard::to_stdvec(&vote).unwrap());
+            put("format", postcard::to_vec(&2_u32).unwrap());
+            put("node", postcard::to_vec(&1_u64).unwrap());
+            put("vote", postcard::to_vec(&vote).unwrap());
         }
         write.commit().unwrap();
     }

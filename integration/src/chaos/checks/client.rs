@@ -3,7 +3,7 @@
 
 use crate::ledger::{ANSWER_LIMIT, LedgerShared, WriteOutcome};
 use crate::{Endpoint, TestSession};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::Duration;

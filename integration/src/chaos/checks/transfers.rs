@@ -3,7 +3,7 @@
 use super::client::{CheckClient, TextRows};
 use super::finding::CheckFinding;
 use crate::ledger::WriteOutcome;
-use rand::Rng;
+use rand::RngExt;
 
 const ACCOUNTS: usize = 8;
 const OPENING: i64 = 1_000;

@@ -70,7 +70,7 @@ fn any_second_is_restored_after_failovers_switchovers_and_moves() {
         verdict.verify()?;
 
         let (mut sizes, mut last) = (Vec::new(), None);
-        for (second, moment) in seconds.choose_multiple(&mut random, count as usize) {
+        for (second, moment) in seconds.sample(&mut random, count as usize) {
             let point = backups::as_of(*second);
             let copy = scene.copy(&point).await?;
             let rows = ledger::present(&copy).await?;

@@ -32,7 +32,7 @@ impl Dice<'_> {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::path::Path;
 
     const MUTATIONS: usize = 100;

@@ -142,7 +142,8 @@ impl SignalQuery {
             self.signal_call(cursor)?;
             casts(cursor)?;
         } else if !cursor.accept("*") {
-            value = Some(expression(cursor, 0)?).filter(|_| wrappers == 0);
+            let argument = expression(cursor, 0)?;
+            value = (wrappers == 0).then_some(argument);
         }
         for _ in 0..wrappers {
             while cursor.accept(",") {

@@ -2,7 +2,7 @@
 
 use quorate_sql::tokens::SqlDialect;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const JUMBLE: &str = "'|'|''|\"|\\|\\'|E'|n'|B'|x'|U&'|u&\"| uescape |'!'|$$|$a$|$b$|$|$1|--|/*|*/|*|/|-|\n|\r|\t|\x0b|\x0c| | |\
     ;|;SELECT |'\n'|a|e|u|&|#|1|0x|.|é|\u{a0}|😀|a_name_of_thirty_one_characters";

@@ -4,7 +4,7 @@ use super::fixture::*;
 use crate::instance::lifecycle::{START_DEADLINE, StartRole};
 use crate::instance::{Instance, process};
 use quorate_model::{Epoch, Timeline};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 use uuid::Uuid;
 

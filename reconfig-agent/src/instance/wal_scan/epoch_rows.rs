@@ -216,7 +216,7 @@ impl EpochRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     const HEAP: u8 = 10;
     const XACT: u8 = 1;

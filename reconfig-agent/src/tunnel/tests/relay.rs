@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_transport::LocalStream;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -55,7 +55,7 @@ fn main() -> anyhow::Result<()> {
 async fn run(args: LargeArgs) -> anyhow::Result<()> {
     let table = |header: &[&str]| {
         let mut table = Table::new();
-        table.load_preset(presets::ASCII_MARKDOWN).set_header(header.to_vec());
+        table.load_style(presets::ASCII_MARKDOWN).set_header(header.to_vec());
         table
     };
     let (began, mut outcome) = (Instant::now(), Ok(()));

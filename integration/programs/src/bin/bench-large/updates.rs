@@ -1,7 +1,7 @@
 //! The sustained load: updates of random rows, so that nearly each one logs whole pages.
 
 use quorate_integration::Endpoint;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use super::peers::BenchRoute;
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use parking_lot::Mutex;
 use quorate_integration::Endpoint;
 use sha2::{Digest, Sha256};

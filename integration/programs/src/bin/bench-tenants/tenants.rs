@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{self, LedgerPlan, LedgerRow};
 use quorate_integration::{AdminClient, Cluster, Endpoint, Ledger, binaries, wait};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::index;
 use std::collections::{BTreeMap, BTreeSet};

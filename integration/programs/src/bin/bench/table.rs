@@ -5,7 +5,7 @@ use comfy_table::{CellAlignment, Table, presets};
 /// Columns from index `numbers` on are right-aligned.
 pub fn table(header: impl Into<comfy_table::Row>, numbers: usize) -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::ASCII_MARKDOWN).set_header(header);
+    table.load_style(presets::ASCII_MARKDOWN).set_header(header);
     for column in table.column_iter_mut().skip(numbers) {
         column.set_cell_alignment(CellAlignment::Right);
     }

@@ -12,7 +12,7 @@ mod tests;
 use super::client::{CheckClient, TextRows};
 use crate::ledger::WriteOutcome;
 use history::{IsolationLevel, ListStep, ListTransaction};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
