@@ -3,7 +3,7 @@
 
 use crate::types::{MapProposal, ProposalResult, Proposals, Raft};
 use crate::wire::encoded_bytes;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::errors::{ClientWriteError, RaftError};
 use quorate_tasks::{begin_run, once};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};

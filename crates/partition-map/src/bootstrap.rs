@@ -3,7 +3,7 @@
 use crate::types::Raft;
 use crate::wire::IsInitialised;
 use openraft::EmptyNode;
-use openraft::error::{InitializeError, RaftError};
+use openraft::errors::{InitializeError, RaftError};
 use quorate_model::NodeId;
 use quorate_tasks::begin_run;
 use quorate_transport::{PeerNetwork, TypedCalls};

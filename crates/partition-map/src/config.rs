@@ -14,7 +14,6 @@ const MANY_VOTERS: usize = 5;
 const SNAPSHOT_EVERY_ENTRIES: u64 = 1000;
 /// Entries kept behind a snapshot, so that a node that was away for a moment needs no snapshot.
 const ENTRIES_KEPT: u64 = 1000;
-const SNAPSHOT_CHUNK_BYTES: u64 = 256 * 1024;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 2_000;
 const APPEND_ENTRIES_MAX: u64 = 256;
 
@@ -105,12 +104,14 @@ impl MapConfig {
         if faults.is_empty() { Ok(()) } else { Err(StartError::Config(faults.join("; "))) }
     }
 
-    /// openraft's timers only bound its requests. This crate triggers heartbeats and elections, because the
-    /// library ticks in steps of 1.5 heartbeats and has no pre-vote.
+    /// openraft's timers only bound its requests. This crate triggers heartbeats, because the library's interval is
+    /// also their deadline, and [elections](crate::election).
     pub(crate) fn raft(&self) -> Result<openraft::Config, StartError> {
         let config = openraft::Config {
             cluster_name: "quorate".to_owned(),
             enable_elect: false,
+            // A leader that restarts would campaign without a poll, and could depose its successor.
+            enable_leader_restore: Some(false),
             // The lease.
             election_timeout_max: self.election_min_ms,
             // Unused, but it must be less.
@@ -118,7 +119,6 @@ impl MapConfig {
             // The deadline of a heartbeat. An append with entries gets a `TransferAllowance` on top.
             heartbeat_interval: self.election_min_ms - 2,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
-            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             max_payload_entries: APPEND_ENTRIES_MAX,
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY_ENTRIES),
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,

@@ -1,7 +1,7 @@
 //! Tracks the last contact with a leader, and this node's own leadership.
 
 use crate::fitness::{FailedNodes, HandoverAttempts, LeaderFitness, handover_time};
-use crate::types::{Metrics, Vote};
+use crate::types::{Metrics, Vote, leader_of};
 use crate::wire::Poll;
 use openraft::ServerState;
 use parking_lot::Mutex;
@@ -59,7 +59,7 @@ pub(crate) struct LeaderContact {
 
 impl LeaderContact {
     pub(crate) fn new(failed: watch::Receiver<FailedNodes>, now: Instant) -> Self {
-        let vote = Vote::default();
+        let vote = Vote::new(0, 0);
         let state = Mutex::new(ContactState {
             last_contact: now,
             reported_at: now,
@@ -96,7 +96,7 @@ impl LeaderContact {
         let mut seen = self.state.lock();
         if *leader >= seen.vote {
             seen.last_contact = now;
-            seen.leader = leader.leader_id.voted_for().map(NodeId);
+            seen.leader = Some(NodeId(leader.leader_id.node_id));
         }
     }
 
@@ -118,7 +118,7 @@ impl LeaderContact {
         self.state.lock().ignored.is_some_and(|(node, until)| node == leader && now < until)
     }
 
-    /// Has this leader send nothing for one election's time, since openraft cannot transfer leadership. Returns whether
+    /// Has this leader send nothing for one election's time, which needs no help from its disk or from voters of 0.9. Returns whether
     /// a silence has begun.
     pub(crate) fn fall_silent_if_due(&self, lease: Duration, now: Instant) -> bool {
         let mut seen = self.state.lock();
@@ -140,14 +140,20 @@ impl LeaderContact {
         self.state.lock().asked_to_vote
     }
 
-    pub(crate) fn record_metrics(&self, metrics: &Metrics, quorum_timeout: Duration, now: Instant) {
+    pub(crate) fn record_metrics(
+        &self,
+        metrics: &Metrics,
+        since_quorum: Option<Duration>,
+        quorum_timeout: Duration,
+        now: Instant,
+    ) {
         let mut seen = self.state.lock();
         seen.quorum_timeout = quorum_timeout;
         seen.reported_at = now;
         if seen.vote != metrics.vote {
             seen.vote = metrics.vote;
             seen.vote_since = now;
-            seen.leader = metrics.current_leader.map(NodeId);
+            seen.leader = leader_of(metrics).map(NodeId);
             seen.silent_until = seen.silent_until.min(now);
         }
         seen.leads = metrics.state == ServerState::Leader;
@@ -155,7 +161,7 @@ impl LeaderContact {
             // A deposed leader must not start an election immediately.
             seen.last_contact = now;
         }
-        seen.since_quorum = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+        seen.since_quorum = since_quorum;
     }
 
     pub(crate) fn last_contact(&self) -> Instant {
@@ -186,14 +192,25 @@ impl LeaderContact {
     }
 }
 
-pub(crate) fn leadership(metrics: &Metrics, quorum_timeout: Duration) -> Leadership {
+/// The age of a leader's latest request that a quorum has acknowledged. Reads the clock.
+pub(crate) fn since_quorum(metrics: &Metrics) -> Option<Duration> {
+    if metrics.membership_config.voter_ids().eq([metrics.id]) {
+        return Some(Duration::ZERO);
+    }
+    metrics.last_quorum_acked.map(|sent| openraft::Instant::elapsed(&*sent))
+}
+
+pub(crate) fn leadership(
+    metrics: &Metrics,
+    since_quorum: Option<Duration>,
+    quorum_timeout: Duration,
+) -> Leadership {
     let leads = metrics.state == ServerState::Leader;
-    let alone =
-        leads && metrics.millis_since_quorum_ack.is_none_or(|ms| Duration::from_millis(ms) >= quorum_timeout);
+    let alone = leads && since_quorum.is_none_or(|since| since >= quorum_timeout);
     // A new leader begins its term with an entry of its own; once that is applied, everything before it is.
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
     Leadership {
-        leader: metrics.current_leader.filter(|_| !alone).map(NodeId),
+        leader: leader_of(metrics).filter(|_| !alone).map(NodeId),
         term: metrics.current_term,
         is_me: leads && !alone && caught_up,
     }
@@ -202,10 +219,11 @@ pub(crate) fn leadership(metrics: &Metrics, quorum_timeout: Duration) -> Leaders
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{LeaderId, LogId};
     use quorate_model::{NodeFault, NodeVerdicts};
 
     const TIMEOUT: Duration = Duration::from_secs(1);
-
+    const JUST_NOW: Option<Duration> = Some(Duration::ZERO);
     const LEASE: Duration = Duration::from_millis(250);
 
     fn with_failed(nodes: &[u64], now: Instant) -> LeaderContact {
@@ -215,39 +233,51 @@ mod tests {
         LeaderContact::new(watch::channel(failed).1, now)
     }
 
-    fn report(state: ServerState, since_quorum: Option<u64>) -> Metrics {
-        let mut metrics = Metrics::new_initial(1);
+    fn report(state: ServerState) -> Metrics {
+        let mut metrics = Metrics::new_initial(if state == ServerState::Leader { 1 } else { 4 });
         metrics.state = state;
         metrics.current_term = 3;
         metrics.vote = Vote::new_committed(3, 1);
         metrics.current_leader = Some(1);
-        metrics.millis_since_quorum_ack = since_quorum;
         metrics
     }
 
     #[test]
     fn a_leader_counts_once_it_has_applied_an_entry_of_its_term() {
-        let mut metrics = report(ServerState::Leader, Some(0));
-        assert!(!leadership(&metrics, TIMEOUT).is_me);
-        metrics.last_applied = Some(openraft::LogId::new(openraft::CommittedLeaderId::new(2, 1), 9));
-        assert!(!leadership(&metrics, TIMEOUT).is_me);
-        metrics.last_applied = Some(openraft::LogId::new(openraft::CommittedLeaderId::new(3, 1), 10));
+        let mut metrics = report(ServerState::Leader);
+        assert!(!leadership(&metrics, JUST_NOW, TIMEOUT).is_me);
+        metrics.last_applied = Some(LogId::new(LeaderId { term: 2, node_id: 1 }, 9));
+        assert!(!leadership(&metrics, JUST_NOW, TIMEOUT).is_me);
+        metrics.last_applied = Some(LogId::new(LeaderId { term: 3, node_id: 1 }, 10));
         assert_eq!(
-            leadership(&metrics, TIMEOUT),
+            leadership(&metrics, JUST_NOW, TIMEOUT),
             Leadership { leader: Some(NodeId(1)), term: 3, is_me: true }
         );
-        metrics.millis_since_quorum_ack = Some(1000);
-        assert_eq!(leadership(&metrics, TIMEOUT), Leadership { leader: None, term: 3, is_me: false });
+        assert_eq!(
+            leadership(&metrics, Some(TIMEOUT), TIMEOUT),
+            Leadership { leader: None, term: 3, is_me: false }
+        );
+    }
+
+    #[test]
+    fn a_restarted_leader_knows_of_no_leader() {
+        let metrics = Metrics { state: ServerState::Follower, ..report(ServerState::Leader) };
+        assert_eq!(leadership(&metrics, None, TIMEOUT).leader, None);
     }
 
     #[test]
     fn a_leader_that_waits_for_its_disk_leads_for_a_while() {
         let start = Instant::now();
         let contact = with_failed(&[], start);
-        contact.record_metrics(&report(ServerState::Leader, Some(100)), TIMEOUT, start);
+        contact.record_metrics(
+            &report(ServerState::Leader),
+            Some(Duration::from_millis(100)),
+            TIMEOUT,
+            start,
+        );
         assert!(contact.leads(start + Duration::from_millis(899)));
         assert!(!contact.leads(start + Duration::from_millis(900)));
-        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
+        contact.record_metrics(&report(ServerState::Follower), None, TIMEOUT, start);
         assert!(!contact.leads(start));
     }
 
@@ -255,7 +285,7 @@ mod tests {
     fn a_failed_leader_is_ignored_only_for_a_better_candidate_and_only_for_a_while() {
         let start = Instant::now();
         let contact = with_failed(&[1, 3], start);
-        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
+        contact.record_metrics(&report(ServerState::Follower), None, TIMEOUT, start);
         assert_eq!(contact.would_vote(NodeId(2), true, LEASE, start), Poll::Yes);
         assert_eq!(contact.would_vote(NodeId(2), false, LEASE, start), Poll::No);
         assert_eq!(contact.record_vote_request(NodeId(3), LEASE, start), Duration::ZERO);
@@ -277,7 +307,7 @@ mod tests {
     fn a_deposed_leader_is_not_heard() {
         let start = Instant::now();
         let contact = with_failed(&[], start);
-        contact.record_metrics(&report(ServerState::Follower, None), TIMEOUT, start);
+        contact.record_metrics(&report(ServerState::Follower), None, TIMEOUT, start);
         let later = start + Duration::from_millis(5);
         contact.record_request(&Vote::new_committed(2, 2), later);
         assert_eq!(contact.last_contact(), start);
@@ -292,7 +322,7 @@ mod tests {
         assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease / 2), Poll::No);
         assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease), Poll::Yes);
         assert_eq!(contact.would_vote(NodeId(2), false, lease, start + lease), Poll::No);
-        contact.record_metrics(&report(ServerState::Leader, Some(0)), TIMEOUT, start);
+        contact.record_metrics(&report(ServerState::Leader), JUST_NOW, TIMEOUT, start);
         assert_eq!(contact.would_vote(NodeId(2), true, lease, start + lease), Poll::Leading);
     }
 }

@@ -5,7 +5,7 @@ use crate::fitness::{FailedNodes, LeaderFitness};
 use crate::rollback::Acknowledgements;
 use crate::store::{MemoryDisk, PublishedMap, Store, StoreLocation};
 use crate::supervisor::{RaftHandles, RaftSupervisor};
-use crate::types::{LogId, MapProposal, ProposalId};
+use crate::types::{LogId, MapProposal, ProposalId, leader_of};
 use crate::wire::{
     EndOfLog, GetApplied, GetLogEnd, GetReadIndex, IsInitialised, MapRequest, NotServed, Propose,
 };
@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use quorate_model::{Command, CommandResult, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::Task;
 use quorate_transport::{CallError, EncodedRequest, PeerNetwork, Request, TypedCalls};
@@ -186,7 +187,7 @@ impl MapHandle {
     /// The voters as this node last knew them. Empty if it has never seen the group.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let run = self.0.run.borrow().clone();
-        let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
+        let membership = run.map(|run| run.metrics.borrow_watched().membership_config.clone());
         let voters: BTreeSet<_> = membership.iter().flat_map(|m| m.voter_ids()).map(NodeId).collect();
         if voters.is_empty() { self.0.stored_voters.clone() } else { voters }
     }
@@ -194,7 +195,7 @@ impl MapHandle {
     /// Whether this node knows of a change of voters that still needs a majority of the former voters too.
     pub fn is_changing_voters(&self) -> bool {
         let run = self.0.run.borrow().clone();
-        let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
+        let membership = run.map(|run| run.metrics.borrow_watched().membership_config.clone());
         membership.is_some_and(|m| m.membership().get_joint_config().len() > 1)
     }
 
@@ -290,9 +291,9 @@ impl MapHandle {
     /// `leader`, `follower`, `learner` or `unknown`.
     pub fn role_of(&self, node: NodeId) -> &'static str {
         let run = self.0.run.borrow().clone();
-        let Some(metrics) = run.as_ref().map(|run| run.metrics.borrow()) else { return "unknown" };
+        let Some(metrics) = run.as_ref().map(|run| run.metrics.borrow_watched()) else { return "unknown" };
         let membership = metrics.membership_config.membership();
-        if metrics.current_leader == Some(node.0) {
+        if leader_of(&metrics) == Some(node.0) {
             "leader"
         } else if membership.voter_ids().any(|id| id == node.0) {
             "follower"
@@ -421,8 +422,9 @@ impl MapHandle {
         let has_failed = self.0.failed.borrow().fitness(self.0.node) == LeaderFitness::Failed;
         let has_yielded = has_failed && self.0.leadership.borrow().leader.is_none();
         let run = self.0.run.borrow().clone();
-        let metrics = run.as_ref().map(|run| run.metrics.borrow()).filter(|m| m.running_state.is_ok());
-        let presumed = hint.or(metrics.as_ref().and_then(|m| m.current_leader).map(NodeId));
+        let metrics =
+            run.as_ref().map(|run| run.metrics.borrow_watched()).filter(|m| m.running_state.is_ok());
+        let presumed = hint.or(metrics.as_ref().and_then(|m| leader_of(m)).map(NodeId));
         if let Some(leader) = presumed.filter(|leader| !has_yielded || *leader != self.0.node) {
             return Some(leader);
         }

@@ -32,6 +32,7 @@ mod replies;
 mod rollback;
 mod runtime;
 mod services;
+mod snapshot;
 mod state;
 mod store;
 mod supervisor;

@@ -4,10 +4,11 @@ use crate::MapConfig;
 use crate::fitness::FailedNodes;
 use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
-use crate::types::{MapProposal, Metrics, ProposalId, Proposals, Raft};
+use crate::types::{MapProposal, Metrics, MetricsReceiver, ProposalId, Proposals, Raft, leader_of};
 use crate::voters::{self, RaftMember, VoterChange};
 use crate::wire::OrderRejoin;
-use openraft::{ChangeMembers, EmptyNode};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{ChangeMembers, EmptyNode, ReadPolicy};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap};
 use quorate_tasks::{begin_run, report_failure};
@@ -19,7 +20,7 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 
 /// Checks of the membership are a multiple of this apart, so that a burst of changes causes one.
 const MEMBERS_PAUSE: Duration = Duration::from_millis(250);
-/// A change of voters takes two log entries.
+/// A change of voters takes up to two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that is silent for so long no longer counts as able to take part in an undrop.
@@ -97,11 +98,11 @@ impl MembershipManager {
             let run = begin_run();
             map.mark_unchanged();
             nodes.mark_unchanged();
-            let seen = metrics.borrow().clone();
+            let seen = metrics.borrow_watched().clone();
             if seen.running_state.is_err() {
                 return;
             }
-            let leads = seen.current_leader == Some(self.node.0) && seen.membership_config.log_id().is_some();
+            let leads = leader_of(&seen) == Some(self.node.0) && seen.membership_config.log_id().is_some();
             let mut settled_for = Duration::ZERO;
             if leads {
                 let since = *leads_since.get_or_insert_with(Instant::now);
@@ -149,7 +150,7 @@ impl MembershipManager {
         let known = self.peers.nodes().into_iter().chain(map.nodes.keys().copied());
         let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
         let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
-        let learner_out = membership.learner_ids().map(NodeId).find(is_out);
+        let learner_out = membership.non_write_voter_ids().map(NodeId).find(is_out);
         let vacated = |node: &&NodeId| may_leave(**node) && membership.get_node(&node.0).is_none();
         if let Some(learner) = missing {
             self.add(learner).await;
@@ -216,7 +217,7 @@ impl MembershipManager {
         } else {
             // Metrics show a membership from when it is appended. The removal counts once it is committed.
             seen.last_applied >= *seen.membership_config.log_id()
-                && self.raft.ensure_linearizable().await.is_ok()
+                && self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
         };
         if is_out {
             self.acknowledged.forget(node);
@@ -288,7 +289,7 @@ impl MembershipManager {
                 self.change(removed, true, &format!("{node} no longer votes on the cluster map")).await;
             }
             VoterChange::Replace { gone, by } => {
-                let membership = self.raft.metrics().borrow().membership_config.clone();
+                let membership = self.raft.metrics().borrow_watched().membership_config.clone();
                 let mut voters: BTreeSet<u64> = membership.membership().voter_ids().collect();
                 voters.remove(&gone.0);
                 voters.insert(by.0);
@@ -316,9 +317,9 @@ impl MembershipManager {
 }
 
 /// Waits for another leader, vote or membership than in `seen`, or for the end of Raft.
-async fn until_group_changes(metrics: &mut watch::Receiver<Metrics>, seen: &Metrics) {
-    let group = |of: &Metrics| (of.current_leader, of.vote, *of.membership_config.log_id());
-    let _ = metrics.wait_for(|now| now.running_state.is_err() || group(now) != group(seen)).await;
+async fn until_group_changes(metrics: &mut MetricsReceiver, seen: &Metrics) {
+    let group = |of: &Metrics| (leader_of(of), of.vote, *of.membership_config.log_id());
+    let _ = metrics.wait_until(|now| now.running_state.is_err() || group(now) != group(seen)).await;
 }
 
 #[cfg(test)]

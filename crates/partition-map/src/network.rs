@@ -3,17 +3,18 @@
 use crate::contact::LeaderContact;
 use crate::replies::LastReplies;
 use crate::rollback::{Acknowledgements, DurableMark};
+use crate::snapshot::{MapSnapshot, RaftSnapshot};
 use crate::transfer::TransferAllowance;
-use crate::types::{LeaderId, Types};
+use crate::types::{LeaderId, Types, Vote};
 use crate::wire::{
-    AppendEntries, AppendReply, InstallSnapshot, RaftRequest, RequestVote, VoteReply, encoded_bytes,
+    AppendEntries, AppendReply, Candidacy, InstallSnapshot, RaftRequest, RequestVote, VoteReply,
+    encoded_bytes,
 };
+use futures::FutureExt;
 use openraft::EmptyNode;
-use openraft::error::{
-    Infallible, InstallSnapshotError, RPCError, RaftError, RemoteError, Timeout, Unreachable,
-};
-use openraft::network::{RPCOption, RPCTypes, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest};
 use quorate_model::NodeId;
 use quorate_tasks::Backoff;
 use quorate_transport::{CallError, PeerNetwork, Request, TypedCalls};
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 /// Pauses between requests to an unreachable node. They are short because the leader must reach a returning
 /// follower before that starts an election.
 const UNREACHABLE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(100));
+/// A late vote does no harm, and an election fails if none comes.
+pub(crate) const VOTE_DEADLINE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
@@ -57,39 +60,38 @@ pub(crate) struct RaftLink {
     target: u64,
 }
 
-type RaftCallError<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
+type RaftCallError = RPCError<Types>;
+
+fn unreachable(reason: &str) -> RaftCallError {
+    RPCError::Unreachable(Unreachable::from_string(reason))
+}
 
 impl RaftLink {
     /// openraft must not see replies from a log that was rolled back: it panics with debug assertions, and without them
     /// goes on counting entries that the node has lost.
-    fn check_log(&self, leader: LeaderId) -> Result<(), Unreachable> {
+    fn check_log(&self, leader: LeaderId) -> Result<(), RaftCallError> {
         if self.acknowledged.rolled_back(leader).contains(&NodeId(self.target)) {
-            return Err(Unreachable::new(&std::io::Error::other("its log was rolled back")));
+            return Err(unreachable("its log was rolled back"));
         }
         Ok(())
     }
 
     /// Sends a leader's request, which carries so many `bytes` of entries or of a snapshot.
-    async fn replicate<R, E>(
+    async fn replicate<R: Request<Protocol = RaftRequest>>(
         &mut self,
         request: R,
         action: RPCTypes,
         bytes: u64,
         deadline: Duration,
-    ) -> Result<R::Reply, RaftCallError<E>>
-    where
-        R: Request<Protocol = RaftRequest>,
-        E: std::error::Error,
-    {
+    ) -> Result<R::Reply, RaftCallError> {
         let begun = Instant::now();
         if self.contact.is_silent(begun) {
-            let reason = std::io::Error::other("this node makes way for another leader");
-            return Err(RPCError::Unreachable(Unreachable::new(&reason)));
+            return Err(unreachable("this node makes way for another leader"));
         }
         if bytes == 0 {
             return self.ask(request, action, deadline).await;
         }
-        let outcome = self.ask::<R, E>(request, action, deadline + self.allowance.time_for(bytes)).await;
+        let outcome = self.ask(request, action, deadline + self.allowance.time_for(bytes)).await;
         match &outcome {
             Ok(_) => self.allowance.record_reply(bytes, begun.elapsed().saturating_sub(deadline)),
             Err(RPCError::Timeout(_)) => self.allowance.record_timeout(),
@@ -98,16 +100,12 @@ impl RaftLink {
         outcome
     }
 
-    async fn ask<R, E>(
+    async fn ask<R: Request<Protocol = RaftRequest>>(
         &self,
         request: R,
         action: RPCTypes,
         deadline: Duration,
-    ) -> Result<R::Reply, RaftCallError<E>>
-    where
-        R: Request<Protocol = RaftRequest>,
-        E: std::error::Error,
-    {
+    ) -> Result<R::Reply, RaftCallError> {
         match self.peers.ask(NodeId(self.target), request, deadline).await {
             Ok(reply) => {
                 self.replies.record(self.target, Instant::now());
@@ -125,17 +123,19 @@ impl RaftLink {
     }
 }
 
-impl RaftNetwork<Types> for RaftLink {
+impl RaftNetworkV2<Types> for RaftLink {
+    type SnapshotData = MapSnapshot;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendReply, RaftCallError> {
-        let (node, vote) = (NodeId(self.target), rpc.vote.leader_id);
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+    ) -> Result<AppendResult<Types>, RaftCallError> {
+        let (node, vote, previous) = (NodeId(self.target), rpc.vote.leader_id, rpc.prev_log_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
         let before = self.acknowledged.of(node);
-        let must_match = before.vote == vote && rpc.prev_log_id <= before.last;
+        let must_match = before.vote == vote && previous <= before.last;
         let bytes = rpc.entries.iter().map(encoded_bytes).sum::<usize>() as u64;
         let reply =
             self.replicate(AppendEntries(rpc), RPCTypes::AppendEntries, bytes, option.hard_ttl()).await?;
@@ -145,32 +145,62 @@ impl RaftNetwork<Types> for RaftLink {
             _ => {}
         }
         self.check_log(vote)?;
-        Ok(reply)
+        Ok(match reply {
+            AppendReply::Success => Ok(last),
+            AppendReply::PartialSuccess(matching) => Ok(matching),
+            AppendReply::Conflict => {
+                let log_id =
+                    previous.ok_or_else(|| unreachable("it reports a conflict before the first entry"))?;
+                Err(AppendError::Conflict { log_id, hint: None })
+            }
+            AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        rpc: InstallSnapshotRequest<Types>,
+        vote: Vote,
+        RaftSnapshot { snapshot, .. }: RaftSnapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RaftCallError<InstallSnapshotError>> {
-        let (vote, last, done) = (rpc.vote.leader_id, rpc.meta.last_log_id, rpc.done);
-        // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
-        let bytes = rpc.data.len() as u64 + if done { rpc.offset } else { 0 };
-        let reply =
-            self.replicate(InstallSnapshot(rpc), RPCTypes::InstallSnapshot, bytes, option.hard_ttl()).await?;
-        self.check_log(vote)?;
-        if done && reply.as_ref().is_ok_and(|reply| reply.vote.leader_id == vote) {
-            self.acknowledged.record(NodeId(self.target), DurableMark { vote, last });
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let mut cancel = std::pin::pin!(cancel);
+        let mut offset = 0;
+        loop {
+            if let Some(closed) = cancel.as_mut().now_or_never() {
+                return Err(closed.into());
+            }
+            let chunk = snapshot.chunk_at(offset, vote);
+            let (end, is_last) = (offset + chunk.data.len(), chunk.done);
+            // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
+            let bytes = if is_last { end } else { end - offset } as u64;
+            let sending =
+                self.replicate(InstallSnapshot(chunk), RPCTypes::InstallSnapshot, bytes, option.hard_ttl());
+            let reply = match sending.await {
+                Err(RPCError::Timeout(_)) => continue,
+                reply => reply?,
+            };
+            self.check_log(vote.leader_id)?;
+            match reply {
+                Ok(reply) if reply.vote != vote => return Ok(reply),
+                Ok(reply) if is_last => {
+                    let mark = DurableMark { vote: vote.leader_id, last: snapshot.meta.last_log_id };
+                    self.acknowledged.record(NodeId(self.target), mark);
+                    return Ok(reply);
+                }
+                Ok(_) => offset = end,
+                Err(_) => offset = 0,
+            }
         }
-        reply.map_err(|error| RemoteError::new(self.target, RaftError::APIError(error)).into())
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteReply, RaftCallError> {
-        self.ask(RequestVote(rpc), RPCTypes::Vote, crate::runtime::VOTE_DEADLINE).await
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteReply, RaftCallError> {
+        let candidacy = Candidacy { vote: rpc.vote, last_log_id: rpc.last_log_id };
+        self.ask(RequestVote(candidacy), RPCTypes::Vote, VOTE_DEADLINE).await
     }
 
-    fn backoff(&self) -> openraft::network::Backoff {
+    fn backoff(&self) -> Option<openraft::network::Backoff> {
         let mut backoff = UNREACHABLE_BACKOFF;
-        openraft::network::Backoff::new(std::iter::repeat_with(move || backoff.next_delay()))
+        Some(openraft::network::Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }

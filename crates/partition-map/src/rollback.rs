@@ -3,7 +3,7 @@
 //! A node's vote never decreases, and under one vote its log never falls below what it has acknowledged or, as the leader,
 //! sent. So a node whose [`DurableMark`] is lower than one that another node has seen of it has lost data.
 
-use crate::types::{LeaderId, LogId};
+use crate::types::{LeaderId, LogId, NO_LEADER};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,16 @@ use tokio::sync::Notify;
 pub(crate) const OUTDATED_INCARNATION: u64 = 0;
 
 /// What a node has had on disk. Ordered by vote first, because a later leader may truncate the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DurableMark {
     pub(crate) vote: LeaderId,
     pub(crate) last: Option<LogId>,
+}
+
+impl Default for DurableMark {
+    fn default() -> Self {
+        DurableMark { vote: NO_LEADER, last: None }
+    }
 }
 
 /// The voters according to one node's log.

@@ -1,18 +1,11 @@
-//! Tokio for openraft, with a longer limit on its requests.
-//!
-//! openraft drops a vote's request before the leader's lease would end, which is too soon for a voter with a slow disk.
-//! openraft's limit on an append is too short for a slow link.
-//! With this runtime, [`crate::network`] decides every request's deadline.
+//! Tokio for openraft, whose tasks are spawned and counted like all others.
 
-use crate::transfer::LONGEST_TRANSFER;
-use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use openraft::{AsyncRuntime, OptionalSend};
+use openraft_rt_tokio::TokioRuntime;
 use std::time::Duration;
 
-/// A late vote does no harm, and an election fails if none comes.
-pub(crate) const VOTE_DEADLINE: Duration = Duration::from_secs(30);
-
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct RaftRuntime;
+#[derive(Debug)]
+pub(crate) struct RaftRuntime(TokioRuntime);
 
 impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -22,15 +15,16 @@ impl AsyncRuntime for RaftRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.saturating_add(LONGEST_TRANSFER), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -64,7 +58,11 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::thread_rng()
     }
 
-    fn oneshot<T: OptionalSend>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
+    fn new(threads: usize) -> Self {
+        RaftRuntime(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
     }
 }

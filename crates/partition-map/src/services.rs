@@ -5,11 +5,18 @@ use crate::contact::LeaderContact;
 use crate::members::RemovalRequests;
 use crate::rejoin::responder;
 use crate::rollback::{Acknowledgements, KnownVoters};
+use crate::snapshot::{PartialSnapshot, SnapshotChunk};
 use crate::store::{LogStore, PublishedMap};
 use crate::types::{LogId, MapProposal, ProposalResult, Raft};
-use crate::wire::{IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest};
+use crate::wire::{
+    AppendReply, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest, SnapshotReply,
+};
 use async_trait::async_trait;
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::{AppendError, SnapshotResponse, VoteRequest};
+use parking_lot::Mutex;
 use quorate_model::{CommandError, NodeId};
 use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
 use std::sync::Arc;
@@ -22,6 +29,7 @@ pub(crate) struct RaftService {
     pub(crate) contact: Arc<LeaderContact>,
     pub(crate) lease: Duration,
     pub(crate) shown: PublishedMap,
+    pub(crate) snapshot: Mutex<PartialSnapshot>,
 }
 
 #[async_trait]
@@ -37,7 +45,7 @@ impl RequestHandler for RaftService {
             RaftRequest::Vote(rpc) => rpc.vote,
             RaftRequest::Snapshot(rpc) => rpc.vote,
         };
-        if vote.leader_id.voted_for() != Some(from.0) {
+        if vote.leader_id.node_id != from.0 {
             return Err(RpcError::new("a node leads and campaigns only in its own name"));
         }
         if !matches!(request, RaftRequest::Vote(_)) && self.contact.ignores(from, Instant::now()) {
@@ -46,26 +54,46 @@ impl RequestHandler for RaftService {
         match request.into_incoming() {
             IncomingRaft::Append { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
-                let response = self.raft.append_entries(rpc).await.map_err(|e| fault(&e))?;
-                Ok(reply.with(response))
+                Ok(reply.with(match self.raft.append_entries(rpc).await.map_err(|e| fault(&e))? {
+                    Ok(_) => AppendReply::Success,
+                    Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+                    Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+                }))
             }
             IncomingRaft::Vote { rpc, reply } => {
                 let wait = self.contact.record_vote_request(from, self.lease, Instant::now());
                 if !wait.is_zero() {
                     sleep(wait).await;
                 }
-                let response = self.raft.vote(rpc).await.map_err(|e| fault(&e))?;
-                Ok(reply.with(response))
+                let request = VoteRequest::new(rpc.vote, rpc.last_log_id);
+                Ok(reply.with(self.raft.vote(request).await.map_err(|e| fault(&e))?))
             }
             IncomingRaft::Snapshot { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
-                let response = match self.raft.install_snapshot(rpc).await {
-                    Ok(response) => Ok(response),
-                    Err(RaftError::APIError(error)) => Err(error),
-                    Err(error) => return Err(fault(&error)),
-                };
-                Ok(reply.with(response))
+                Ok(reply.with(self.receive(rpc).await?))
             }
+        }
+    }
+}
+
+impl RaftService {
+    async fn receive(&self, chunk: SnapshotChunk) -> Result<SnapshotReply, RpcError> {
+        let leader = chunk.vote;
+        let own = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|e| fault(&e))?;
+        if own > leader {
+            return Ok(Ok(SnapshotResponse::new(own)));
+        }
+        let added = self.snapshot.lock().add(chunk);
+        match added {
+            Ok(Some(snapshot)) => self
+                .raft
+                .install_full_snapshot(leader, snapshot.into_raft())
+                .await
+                .map(Ok)
+                .map_err(|e| fault(&e)),
+            // Any other vote would end the transfer.
+            Ok(None) => Ok(Ok(SnapshotResponse::new(leader))),
+            Err(mismatch) => Ok(Err(mismatch)),
         }
     }
 }
@@ -113,7 +141,7 @@ impl RequestHandler for MapService {
             }
             IncomingMap::Leave { incarnation, reply } => reply.with(self.request_removal(from, incarnation)),
             IncomingMap::Evidence { reply } => {
-                let membership = self.raft.metrics().borrow().membership_config.clone();
+                let membership = self.raft.metrics().borrow_watched().membership_config.clone();
                 let configs = membership.membership().get_joint_config().clone();
                 // Metrics can lag behind the log.
                 let configs = self.store.voter_configs().unwrap_or(configs);
@@ -131,7 +159,7 @@ impl RequestHandler for MapService {
 impl MapService {
     async fn propose(&self, from: NodeId, proposal: MapProposal) -> Result<ProposalResult, NotServed> {
         // Only the leader appends, so a proposal that comes from this node is the leader's or gets no further.
-        let is_own = from.0 == self.raft.metrics().borrow().id;
+        let is_own = from.0 == self.raft.metrics().borrow_watched().id;
         let objection = match proposal.id.node == from {
             true => proposal.command.objection_to(from, is_own),
             false => Some("a node proposes only in its own name"),
@@ -162,9 +190,9 @@ impl MapService {
 
     /// Raft confirms with a quorum that this node still leads.
     async fn read_index(&self) -> Result<Option<LogId>, NotServed> {
-        match self.raft.get_read_log_id().await {
-            Ok((index, _)) => Ok(index),
-            Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
+        match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+            Ok((index, _)) => Ok(Some(*index.log_id())),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(NotServed::NotLeader(forward.leader_id))
             }
             Err(_) => Err(NotServed::Uncertain),

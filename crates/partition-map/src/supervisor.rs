@@ -5,7 +5,7 @@ use crate::MapConfig;
 use crate::StartError;
 use crate::batch::Batcher;
 use crate::bootstrap;
-use crate::contact::{LeaderContact, Leadership, leadership, quorum_timeout};
+use crate::contact::{LeaderContact, Leadership, leadership, quorum_timeout, since_quorum};
 use crate::election::{self, Campaign};
 use crate::fitness::FailedNodes;
 use crate::members::{MembershipManager, RemovalRequests};
@@ -16,10 +16,11 @@ use crate::replies::LastReplies;
 use crate::rollback::{Acknowledgements, OUTDATED_INCARNATION};
 use crate::services::{MapService, RaftService};
 use crate::store::{LogStore, MapStateMachine, PublishedMap, Store};
-use crate::types::{Metrics, Raft};
+use crate::types::{MetricsReceiver, Raft};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use quorate_model::{NodeId, PartitionMap};
 use quorate_tasks::{Task, TaskError, begin_run, once, report_failure, report_success, waiting};
 use quorate_transport::{PeerNetwork, TypedCalls};
@@ -55,7 +56,7 @@ pub(crate) struct RaftSupervisor {
 #[derive(Clone)]
 pub(crate) struct RaftHandles {
     pub(crate) raft: Raft,
-    pub(crate) metrics: watch::Receiver<Metrics>,
+    pub(crate) metrics: MetricsReceiver,
     pub(crate) log: LogStore,
     /// Cancelled when the leader has found this node's log rolled back.
     reenter: CancellationToken,
@@ -109,6 +110,7 @@ impl RaftSupervisor {
                 contact: contact.clone(),
                 lease: config.lease(),
                 shown: shown.clone(),
+                snapshot: Default::default(),
             };
             peers.serve_requests(answering);
             peers.serve_requests(service);
@@ -385,8 +387,8 @@ impl Running {
 }
 
 /// Waits until Raft's core has ended. It gives a reason unless it panicked.
-async fn core_end(metrics: &mut watch::Receiver<Metrics>) -> Option<String> {
-    let seen = metrics.wait_for(|seen| seen.running_state.is_err()).await.ok()?;
+async fn core_end(metrics: &mut MetricsReceiver) -> Option<String> {
+    let seen = metrics.wait_until(|seen| seen.running_state.is_err()).await.ok()?;
     seen.running_state.as_ref().err().map(ToString::to_string)
 }
 
@@ -422,7 +424,7 @@ async fn store_cluster_id(
 
 /// Publishes the leadership and changes of members from Raft's metrics, and has a leader make way for a fitter voter.
 async fn observe(
-    mut metrics: watch::Receiver<Metrics>,
+    mut metrics: MetricsReceiver,
     contact: Arc<LeaderContact>,
     leader: watch::Sender<Leadership>,
     member_changes: watch::Sender<()>,
@@ -439,8 +441,9 @@ async fn observe(
         let (next, stopped, should_yield) = {
             let (seen, limit) =
                 (metrics.borrow_and_update(), quorum_timeout(config.lease(), log.commit_time()));
+            let since_quorum = since_quorum(&seen);
             if has_new_metrics || seen.has_changed() {
-                contact.record_metrics(&seen, limit, now);
+                contact.record_metrics(&seen, since_quorum, limit, now);
             }
             if membership_entry != *seen.membership_config.log_id() {
                 membership_entry = *seen.membership_config.log_id();
@@ -450,7 +453,7 @@ async fn observe(
             let is_fitter = |id: u64| contact.fitness(NodeId(id)) > own_fitness;
             let should_yield =
                 seen.state == ServerState::Leader && seen.membership_config.voter_ids().any(is_fitter);
-            (leadership(&seen, limit), seen.running_state.is_err(), should_yield)
+            (leadership(&seen, since_quorum, limit), seen.running_state.is_err(), should_yield)
         };
         if should_yield && contact.fall_silent_if_due(config.lease(), now) {
             tracing::info!(%node, "this node has a fault or a broken link; it makes way for another leader");
@@ -495,7 +498,8 @@ async fn send_heartbeats(raft: Raft, every: Duration) {
     loop {
         let stopped = {
             // Followers need no timer.
-            let seen = metrics.wait_for(|m| m.state == ServerState::Leader || m.running_state.is_err()).await;
+            let seen =
+                metrics.wait_until(|m| m.state == ServerState::Leader || m.running_state.is_err()).await;
             seen.map_or(true, |seen| seen.running_state.is_err())
         };
         if stopped {
@@ -503,7 +507,7 @@ async fn send_heartbeats(raft: Raft, every: Duration) {
         }
         ticks.tick().await;
         let _run = begin_run();
-        let leads = metrics.borrow().state == ServerState::Leader;
+        let leads = metrics.borrow_watched().state == ServerState::Leader;
         if leads && raft.trigger().heartbeat().await.is_err() {
             return;
         }

@@ -11,7 +11,7 @@ const BYTES_PER_MS: u64 = 125;
 /// The unit of the allowance for a long round trip, as behind a full queue.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 const MAX_DOUBLINGS: u32 = 4;
-pub(crate) const LONGEST_TRANSFER: Duration = Duration::from_secs(600);
+const LONGEST_TRANSFER: Duration = Duration::from_secs(600);
 
 /// The allowance for one follower.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,9 +1,10 @@
 //! Raft's type configuration: batches of proposals and their results.
 
-use openraft::EmptyNode;
+use openraft::type_config::alias;
+use openraft::{EmptyNode, ServerState};
 use quorate_model::{Command, CommandError, CommandResult, NodeId};
 use serde::{Deserialize, Serialize};
-use std::io::Cursor;
+use std::fmt;
 
 openraft::declare_raft_types!(
     /// The cluster's only Raft group. The transport knows the addresses, so a node is just a number.
@@ -12,19 +13,25 @@ openraft::declare_raft_types!(
         R = ProposalResults,
         NodeId = u64,
         Node = EmptyNode,
-        Entry = openraft::Entry<Types>,
-        SnapshotData = Cursor<Vec<u8>>,
         AsyncRuntime = crate::runtime::RaftRuntime,
 );
 
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type LeaderId = openraft::LeaderId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type RaftEntry = openraft::Entry<Types>;
-pub(crate) type Membership = openraft::StoredMembership<u64, EmptyNode>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type Raft = openraft::Raft<Types>;
-pub(crate) type Metrics = openraft::RaftMetrics<u64, EmptyNode>;
+pub(crate) type LogId = alias::LogIdOf<Types>;
+pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
+pub(crate) type Vote = alias::VoteOf<Types>;
+pub(crate) type RaftEntry = alias::EntryOf<Types>;
+pub(crate) type Membership = alias::StoredMembershipOf<Types>;
+pub(crate) type Raft = openraft::Raft<Types, crate::store::MapStateMachine>;
+pub(crate) type Metrics = openraft::RaftMetrics<Types>;
+pub(crate) type MetricsReceiver = alias::WatchReceiverOf<Types, Metrics>;
+
+/// Lower than every leader that was elected.
+pub(crate) const NO_LEADER: LeaderId = LeaderId { term: 0, node_id: 0 };
+
+/// A leader that has restarted still has its own vote, but leads only after another election.
+pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
+    metrics.current_leader.filter(|leader| *leader != metrics.id || metrics.state == ServerState::Leader)
+}
 
 pub(crate) type ProposalResult = Result<CommandResult, CommandError>;
 
@@ -46,6 +53,13 @@ pub(crate) struct MapProposal {
 /// One log entry: the proposals that arrived while the previous entry was being written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposals(pub(crate) Vec<MapProposal>);
+
+/// For openraft's log. Commands may hold secrets.
+impl fmt::Display for Proposals {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} proposals", self.0.len())
+    }
+}
 
 /// In the order of the proposals. Empty for Raft's own entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

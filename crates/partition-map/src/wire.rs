@@ -1,12 +1,9 @@
 //! Messages between nodes about the map.
 
 use crate::rollback::{DurableMark, KnownVoters};
-use crate::types::{LogId, MapProposal, ProposalResult, Types};
-use openraft::error::InstallSnapshotError;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
+use crate::snapshot::{ChunkError, SnapshotChunk};
+use crate::types::{LogId, MapProposal, ProposalResult, Types, Vote};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteResponse};
 use quorate_transport::{BareReply, PeerProtocol, Service};
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +12,8 @@ quorate_transport::requests! {
     #[derive(Serialize, Deserialize)]
     pub(crate) enum RaftRequest -> BareReply, handled as IncomingRaft {
         Append(rpc: AppendEntriesRequest<Types>) as AppendEntries -> AppendReply,
-        Vote(rpc: VoteRequest<u64>) as RequestVote -> VoteReply,
-        Snapshot(rpc: InstallSnapshotRequest<Types>) as InstallSnapshot -> SnapshotReply,
+        Vote(rpc: Candidacy) as RequestVote -> VoteReply,
+        Snapshot(rpc: SnapshotChunk) as InstallSnapshot -> SnapshotReply,
     }
 }
 
@@ -29,10 +26,24 @@ pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialized_size(value).unwrap_or_default()
 }
 
-pub(crate) type AppendReply = AppendEntriesResponse<u64>;
-pub(crate) type VoteReply = VoteResponse<u64>;
-/// A mismatch makes the sender restart the transfer.
-pub(crate) type SnapshotReply = Result<InstallSnapshotResponse<u64>, InstallSnapshotError>;
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: Vote,
+    pub(crate) last_log_id: Option<LogId>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum AppendReply {
+    Success,
+    /// The follower has the entries up to this one.
+    PartialSuccess(Option<LogId>),
+    /// The follower lacks the entry before those that were sent.
+    Conflict,
+    HigherVote(Vote),
+}
+
+pub(crate) type VoteReply = VoteResponse<Types>;
+pub(crate) type SnapshotReply = Result<SnapshotResponse<Types>, ChunkError>;
 
 quorate_transport::requests! {
     /// `Service::Map`: all other requests.

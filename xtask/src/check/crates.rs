@@ -74,6 +74,7 @@ const FEATURES: &str = "features";
 /// Foreign crates that only one crate may name, so that replacing one stays a change of one crate.
 const CONFINED: &[(&str, &str)] = &[
     ("openraft", "partition-map"),
+    ("openraft-rt-tokio", "partition-map"),
     ("redb", "partition-map"),
     ("foca", "ring"),
     ("object_store", "archive"),

@@ -3,19 +3,20 @@
 use super::schedule::{ElectionTimes, RecentTerms, Schedule};
 use crate::contact::{LeaderContact, disk_wait};
 use crate::fitness::HandoverAttempts;
-use crate::runtime::VOTE_DEADLINE;
+use crate::network::VOTE_DEADLINE;
 use crate::store::LogStore;
-use crate::types::{Metrics, Raft};
+use crate::types::{Metrics, MetricsReceiver, Raft, leader_of};
 use crate::wire::{Poll, WouldVote};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use quorate_model::NodeId;
 use quorate_tasks::{Backoff, begin_run};
 use quorate_transport::{PeerNetwork, TypedCalls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::time::{Duration, Instant, sleep_until, timeout, timeout_at};
 
 /// The limit of the first poll, and how long a willing majority waits for the leader to object.
@@ -59,7 +60,7 @@ pub(crate) async fn run(campaign: Campaign) {
         let delay = campaign.contact.fitness(campaign.node).election_delay(campaign.schedule.lease);
         let challenges = campaign.contact.prefers(campaign.node) && handovers.is_due(now);
         let times = {
-            let seen = metrics.borrow();
+            let seen = metrics.borrow_watched();
             let factor = recent_terms.factor(seen.current_term, now);
             campaign.rank(&seen).map(|(rank, candidates)| ElectionTimes {
                 last_contact,
@@ -94,14 +95,11 @@ pub(crate) async fn run(campaign: Campaign) {
             () = sleep_until(wake) => {}
             Ok(()) = verdicts.changed() => {}
             gone = lost.recv() => match gone {
-                Ok(node) if metrics.borrow().current_leader == Some(node.0) => lost_at = Some(Instant::now()),
+                Ok(node) if leader_of(&metrics.borrow_watched()) == Some(node.0) => lost_at = Some(Instant::now()),
                 Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
                 Err(broadcast::error::RecvError::Closed) => return,
             },
-            stopped = stopping.wait_for(|m| m.running_state.is_err()) => {
-                drop(stopped);
-                return;
-            }
+            _ = stopping.wait_until(|m| m.running_state.is_err()) => return,
         }
     }
 }
@@ -114,7 +112,7 @@ impl Campaign {
         }
         let membership = metrics.membership_config.membership();
         let mut voters: Vec<u64> = membership.voter_ids().collect();
-        voters.retain(|id| Some(*id) != metrics.current_leader);
+        voters.retain(|id| Some(*id) != leader_of(metrics));
         voters.sort_unstable();
         let rank = voters.iter().position(|id| *id == self.node.0)?;
         Some((u32::try_from(rank).ok()?, u32::try_from(voters.len()).ok()?))
@@ -123,14 +121,14 @@ impl Campaign {
     /// Polls the voters and starts an election if a majority agrees. Returns whether one agreed.
     async fn attempt(
         &self,
-        metrics: &mut watch::Receiver<Metrics>,
+        metrics: &mut MetricsReceiver,
         poll_timeout: Duration,
         times: ElectionTimes,
     ) -> bool {
         let (leader, term, configs) = {
             let seen = metrics.borrow_and_update();
             (
-                seen.current_leader,
+                leader_of(&seen),
                 seen.current_term,
                 seen.membership_config.membership().get_joint_config().clone(),
             )
@@ -148,14 +146,14 @@ impl Campaign {
         }
         let state = if times.challenges { "has a fault or a broken link" } else { "is unreachable" };
         tracing::info!(node = %self.node, former = ?leader, "the map's leader {state}; starting an election");
-        if self.raft.trigger().elect().await.is_ok() {
-            let decided = |m: &Metrics| m.current_leader.is_some() && m.current_leader != leader;
+        if self.raft.trigger().elect(false).await.is_ok() {
+            let decided = |m: &Metrics| leader_of(m).is_some_and(|new| Some(new) != leader);
             // Storing its own vote tells this node how slow disks are now.
-            let _ = timeout(VOTE_DEADLINE, metrics.wait_for(|m| m.current_term > term)).await;
+            let _ = timeout(VOTE_DEADLINE, metrics.wait_until(|m| m.current_term > term)).await;
             let times = ElectionTimes { disk_wait: disk_wait(self.store.commit_time()), ..times };
             // The voters first let a challenged leader's lease run out.
             let lease = if times.challenges { self.schedule.lease } else { Duration::ZERO };
-            let _ = timeout(lease + times.election_time(), metrics.wait_for(decided)).await;
+            let _ = timeout(lease + times.election_time(), metrics.wait_until(decided)).await;
         }
         true
     }

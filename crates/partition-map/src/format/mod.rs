@@ -4,10 +4,9 @@ pub(crate) mod current;
 pub(crate) mod legacy;
 
 use crate::state::MapState;
-use std::convert::Infallible;
 
-type EncodeError = postcard::SerializerError<Infallible, Infallible>;
-type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+type EncodeError = postcard::SerializerError<!, !>;
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
 /// Only the debug form of postcard's errors has their cause.
 fn undecodable(error: DecodeError) -> String {

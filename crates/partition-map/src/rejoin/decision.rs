@@ -108,7 +108,7 @@ mod tests {
     }
 
     fn mark(term: u64, index: u64) -> DurableMark {
-        let vote = crate::types::LeaderId::new(term, 2);
+        let vote = crate::types::LeaderId { term, node_id: 2 };
         DurableMark { vote, last: Some(LogId::new(vote, index)) }
     }
 

@@ -1,14 +1,14 @@
 //! The persistent state and the writes that change it, independent of the medium.
 
 use super::error::DiskError;
+use crate::snapshot::MapSnapshot;
 use crate::state::MapState;
 use crate::types::{LogId, RaftEntry, Vote};
-use openraft::{EmptyNode, EntryPayload, SnapshotMeta};
+use openraft::EntryPayload;
 use quorate_model::{ClusterId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// 2: operations have attempts, keys and typed steps; databases have options.
 pub(super) const FORMAT: u32 = 2;
@@ -42,17 +42,11 @@ impl Log {
     }
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct StoredSnapshot {
-    pub(crate) meta: SnapshotMeta<u64, EmptyNode>,
-    pub(crate) data: Arc<Vec<u8>>,
-}
-
 /// The whole persistent state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreContents {
     pub(crate) log: Log,
-    pub(crate) snapshot: Option<StoredSnapshot>,
+    pub(crate) snapshot: Option<MapSnapshot>,
 }
 
 /// One change of the file; several make a transaction.
@@ -69,7 +63,7 @@ pub(crate) enum DiskWrite {
     },
     Vote(Vote),
     Committed(LogId),
-    Snapshot(StoredSnapshot),
+    Snapshot(MapSnapshot),
     Incarnation(u64),
     /// Replaces the incarnations of all peers.
     PeerIncarnations(BTreeMap<NodeId, u64>),

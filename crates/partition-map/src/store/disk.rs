@@ -1,9 +1,10 @@
 //! The redb file. All calls block; once the file is open, only the writer thread uses it.
 
-use super::contents::{DiskWrite, FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode, encode};
+use super::contents::{DiskWrite, FORMAT, Log, StoreContents, StoredEntry, decode, encode};
 use super::error::DiskError;
 use super::reserve::Reserve;
 use super::{damage, redb2};
+use crate::snapshot::MapSnapshot;
 use quorate_model::NodeId;
 use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
@@ -209,7 +210,7 @@ fn load(database: &Database) -> Result<StoreContents, DiskError> {
         log.entries.insert(index.value(), held);
     }
     let snapshot = match (value(&meta, "snapshot-meta")?, meta.get("snapshot")?) {
-        (Some(meta), Some(data)) => Some(StoredSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
+        (Some(meta), Some(data)) => Some(MapSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
         _ => None,
     };
     Ok(StoreContents { log, snapshot })

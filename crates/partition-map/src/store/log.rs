@@ -1,12 +1,11 @@
 //! Raft's log, read from memory and written through to the disk.
 
 use super::contents::{DiskWrite, Log, StoredEntry, encode};
-use super::machine::SnapshotStatus;
 use super::writer::StoreWriter;
 use crate::rollback::DurableMark;
-use crate::types::{LogId, MapProposal, RaftEntry, StorageError, Types, Vote};
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use crate::types::{LogId, MapProposal, RaftEntry, Types, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId};
 use std::collections::BTreeSet;
@@ -14,7 +13,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// The most bytes replicated in one request, behind which all other calls to that node wait. A single entry may exceed it.
 const READ_BYTES: usize = 64 * 1024;
@@ -23,23 +21,13 @@ const READ_BYTES: usize = 64 * 1024;
 pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
     writer: StoreWriter,
-    snapshot_status: watch::Receiver<SnapshotStatus>,
     /// Serializes announcements, so that a repeated one is not confirmed while the first is being written.
     announcement_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl LogStore {
-    pub(crate) fn new(
-        writer: StoreWriter,
-        log: Log,
-        snapshot_status: watch::Receiver<SnapshotStatus>,
-    ) -> Self {
-        LogStore {
-            log: Arc::new(Mutex::new(log)),
-            writer,
-            snapshot_status,
-            announcement_lock: Arc::default(),
-        }
+    pub(crate) fn new(writer: StoreWriter, log: Log) -> Self {
+        LogStore { log: Arc::new(Mutex::new(log)), writer, announcement_lock: Arc::default() }
     }
 
     /// The end of the log, written or about to be.
@@ -147,18 +135,18 @@ impl LogStore {
 }
 
 impl RaftLogReader<Types> for LogStore {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.log.lock().vote)
+    }
+
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    ) -> io::Result<Vec<RaftEntry>> {
         Ok(self.log.lock().entries.range(range).map(|(_, held)| held.entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<RaftEntry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         let mut bytes = 0;
         let log = self.log.lock();
         let fits = log.entries.range(start..end).take_while(|(_, held)| {
@@ -173,7 +161,7 @@ impl RaftLogReader<Types> for LogStore {
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let log = self.log.lock();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
@@ -182,27 +170,25 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        self.writer.write(DiskWrite::Vote(*vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.writer.write(DiskWrite::Vote(*vote)).await?;
         self.log.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.log.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.log.lock().committed = committed;
         self.writer.note_committed(committed);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.log.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
+    /// Returns only when the entries are durable. A leader would otherwise replicate entries that a crash can take from
+    /// it, which looks like a [rollback](crate::rollback).
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -211,42 +197,30 @@ impl RaftLogStorage<Types> for LogStore {
         {
             let mut log = self.log.lock();
             for entry in entries {
-                let bytes = encode(&entry).map_err(|e| StorageIOError::write_log_entry(entry.log_id, &e))?;
+                let bytes = encode(&entry).map_err(io::Error::other)?;
                 let index = entry.log_id.index;
                 log.entries.insert(index, StoredEntry { entry, bytes: bytes.len() });
                 encoded.push((index, bytes));
             }
         }
-        self.writer.append(encoded, callback).await;
+        self.writer.write(DiskWrite::Append(encoded)).await?;
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
-        drop(self.log.lock().entries.split_off(&from.index));
-        let change = DiskWrite::Truncate { from: from.index };
-        self.writer.write(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |id| id.index + 1);
+        drop(self.log.lock().entries.split_off(&from));
+        self.writer.write(DiskWrite::Truncate { from }).await
     }
 
-    /// Raft purges while a received snapshot is still being written. This waits for the snapshot, or a crash
-    /// could leave the disk with neither it nor the entries.
-    async fn purge(&mut self, up_to: LogId) -> Result<(), StorageError> {
-        if self
-            .snapshot_status
-            .wait_for(|snapshot_status| {
-                snapshot_status.until >= Some(up_to.index) || !snapshot_status.receiving
-            })
-            .await
-            .is_err()
-        {
-            let error = io::Error::other("the snapshot that covers the purged entries was not written");
-            return Err(StorageIOError::write_logs(&error).into());
-        }
+    /// Raft purges only what a durable snapshot covers.
+    async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
         {
             let mut log = self.log.lock();
             log.purged = Some(up_to);
             log.entries = log.entries.split_off(&(up_to.index + 1));
         }
-        let change = DiskWrite::Purge { up_to };
-        self.writer.write_later(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
+        self.writer.write_later(DiskWrite::Purge { up_to }).await
     }
 }

@@ -2,16 +2,17 @@
 //!
 //! The state itself is not stored. A restarted node rebuilds it from the last snapshot and the committed log.
 
-use super::contents::{DiskWrite, StoredSnapshot};
+use super::contents::DiskWrite;
 use super::writer::StoreWriter;
+use crate::snapshot::{MapSnapshot, RaftSnapshot, SnapshotMeta};
 use crate::state::MapState;
-use crate::types::{LogId, Membership, ProposalResults, RaftEntry, StorageError, Types};
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    EmptyNode, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError,
-};
+use crate::types::{LogId, Membership, ProposalResults, RaftEntry, Types};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::SnapshotMetaOf;
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use quorate_model::{NodeId, PartitionMap};
-use std::io::Cursor;
+use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
@@ -49,22 +50,11 @@ fn index(id: Option<LogId>) -> Option<u64> {
     id.map(|id| id.index)
 }
 
-pub(super) type CurrentSnapshot = Arc<Mutex<Option<StoredSnapshot>>>;
-
-/// The last index of the durable snapshot, and whether another snapshot is being received.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SnapshotStatus {
-    pub(super) until: Option<u64>,
-    pub(super) receiving: bool,
-}
-
-/// Dropped with the last state machine or builder, which fails any wait for a snapshot.
-pub(super) type SnapshotStatusSender = Arc<watch::Sender<SnapshotStatus>>;
+pub(super) type CurrentSnapshot = Arc<Mutex<Option<MapSnapshot>>>;
 
 pub(crate) struct MapStateMachine {
     state: MapState,
     current: CurrentSnapshot,
-    kept: SnapshotStatusSender,
     writer: StoreWriter,
     node: NodeId,
     shown: PublishedMap,
@@ -75,12 +65,11 @@ impl MapStateMachine {
         writer: StoreWriter,
         state: MapState,
         current: CurrentSnapshot,
-        kept: SnapshotStatusSender,
         node: NodeId,
         shown: PublishedMap,
     ) -> MapStateMachine {
         shown.publish(&state);
-        MapStateMachine { state, current, kept, writer, node, shown }
+        MapStateMachine { state, current, writer, node, shown }
     }
 
     fn apply_one(&mut self, entry: RaftEntry) -> ProposalResults {
@@ -99,59 +88,54 @@ impl MapStateMachine {
 }
 
 impl RaftStateMachine<Types> for MapStateMachine {
+    type SnapshotData = MapSnapshot;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         Ok((self.state.last_applied, self.state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ProposalResults>, StorageError>
+    /// Replies follow the publication, so that a proposer on this node finds its change in the map.
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = RaftEntry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let outcomes = entries.into_iter().map(|entry| self.apply_one(entry)).collect();
+        let mut replies = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let results = self.apply_one(entry);
+            replies.extend(responder.map(|responder| (responder, results)));
+        }
         self.shown.publish(&self.state);
-        Ok(outcomes)
+        replies.into_iter().for_each(|(responder, results)| responder.send(results));
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
             state: self.state.clone(),
             current: self.current.clone(),
-            kept: self.kept.clone(),
             writer: self.writer.clone(),
             node: self.node,
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        self.kept.send_modify(|kept| kept.receiving = true);
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<u64, EmptyNode>,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let data = snapshot.into_inner();
-        let state = MapState::decode(&data).map_err(|reason| {
-            StorageIOError::read_snapshot(Some(meta.signature()), &std::io::Error::other(reason))
-        })?;
-        let stored = StoredSnapshot { meta: meta.clone(), data: Arc::new(data) };
-        store_snapshot(&self.writer, &self.current, &self.kept, stored).await?;
+        meta: &SnapshotMetaOf<Types>,
+        snapshot: MapSnapshot,
+    ) -> io::Result<()> {
+        let state = MapState::decode(&snapshot.data).map_err(io::Error::other)?;
+        store_snapshot(&self.writer, &self.current, snapshot).await?;
         self.state = state;
         // Raft relies on the snapshot's metadata, so that takes precedence.
         self.state.last_applied = meta.last_log_id;
         self.state.membership = meta.last_membership.clone();
         self.shown.publish(&self.state);
-        self.kept.send_modify(|kept| kept.receiving = false);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
-        Ok(self.current.lock().await.as_ref().map(readable))
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
+        Ok(self.current.lock().await.clone().map(MapSnapshot::into_raft))
     }
 }
 
@@ -159,14 +143,15 @@ impl RaftStateMachine<Types> for MapStateMachine {
 pub(crate) struct Builder {
     state: MapState,
     current: CurrentSnapshot,
-    kept: SnapshotStatusSender,
     writer: StoreWriter,
     node: NodeId,
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
-        let data = self.state.encode().map_err(|e| StorageIOError::write_snapshot(None, &e))?;
+    type SnapshotData = MapSnapshot;
+
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
+        let data = self.state.encode().map_err(io::Error::other)?;
         let at = self.state.last_applied.map_or(0, |id| id.index);
         let meta = SnapshotMeta {
             last_log_id: self.state.last_applied,
@@ -174,15 +159,10 @@ impl RaftSnapshotBuilder<Types> for Builder {
             snapshot_id: format!("{}-{at}", self.node),
         };
         tracing::info!(index = at, format = data[0], bytes = data.len(), "storing a snapshot of the map");
-        let stored = StoredSnapshot { meta, data: Arc::new(data) };
-        let snapshot = readable(&stored);
-        store_snapshot(&self.writer, &self.current, &self.kept, stored).await?;
-        Ok(snapshot)
+        let stored = MapSnapshot { meta, data: Arc::new(data) };
+        store_snapshot(&self.writer, &self.current, stored.clone()).await?;
+        Ok(stored.into_raft())
     }
-}
-
-fn readable(stored: &StoredSnapshot) -> Snapshot<Types> {
-    Snapshot { meta: stored.meta.clone(), snapshot: Box::new(Cursor::new(stored.data.to_vec())) }
 }
 
 /// Makes a snapshot durable, unless there is a newer one: building one and receiving one may overlap, and the
@@ -190,17 +170,13 @@ fn readable(stored: &StoredSnapshot) -> Snapshot<Types> {
 async fn store_snapshot(
     writer: &StoreWriter,
     current: &CurrentSnapshot,
-    kept: &SnapshotStatusSender,
-    stored: StoredSnapshot,
-) -> Result<(), StorageError> {
+    stored: MapSnapshot,
+) -> io::Result<()> {
     let mut current = current.lock().await;
     if current.as_ref().is_some_and(|c| c.meta.last_log_id > stored.meta.last_log_id) {
         return Ok(());
     }
-    let signature = stored.meta.signature();
-    let written = writer.write(DiskWrite::Snapshot(stored.clone())).await;
-    written.map_err(|e| StorageIOError::write_snapshot(Some(signature), &e))?;
-    kept.send_modify(|kept| kept.until = index(stored.meta.last_log_id));
+    writer.write(DiskWrite::Snapshot(stored.clone())).await?;
     *current = Some(stored);
     Ok(())
 }

@@ -30,14 +30,14 @@ pub use memory::MemoryDisk;
 
 use crate::rollback::{DurableMark, KnownVoters, StoreSummary};
 use crate::state::MapState;
+use crate::types::NO_LEADER;
 use contents::{Log, StoreContents};
 use disk::MapFile;
-use machine::{CurrentSnapshot, SnapshotStatus};
+use machine::CurrentSnapshot;
 use quorate_model::{NodeId, PartitionMap};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::watch;
 use writer::StoreWriter;
 
 /// Where a node's copy is kept.
@@ -85,8 +85,10 @@ impl Store {
 
     pub(crate) async fn summary(&self) -> StoreSummary {
         let loaded = self.loaded().await;
-        let durable =
-            DurableMark { vote: loaded.log.vote.unwrap_or_default().leader_id, last: loaded.last() };
+        let durable = DurableMark {
+            vote: loaded.log.vote.map_or(NO_LEADER, |vote| vote.leader_id),
+            last: loaded.last(),
+        };
         StoreSummary { incarnation: loaded.log.incarnation, is_empty: loaded.is_empty(), durable }
     }
 
@@ -161,12 +163,9 @@ impl Store {
             Some(snapshot) => MapState::decode(&snapshot.data).map_err(DiskError::Content)?,
             None => MapState::default(),
         };
-        let held = loaded.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
-        let (kept, durable) =
-            watch::channel(SnapshotStatus { until: held.map(|id| id.index), receiving: false });
-        let log = LogStore::new(writer.clone(), loaded.log, durable);
+        let log = LogStore::new(writer.clone(), loaded.log);
         let snapshot = CurrentSnapshot::new(loaded.snapshot.into());
-        let machine = MapStateMachine::new(writer, state, snapshot.clone(), Arc::new(kept), node, shown);
+        let machine = MapStateMachine::new(writer, state, snapshot.clone(), node, shown);
         Ok((Store { place, node, log, snapshot }, machine))
     }
 }

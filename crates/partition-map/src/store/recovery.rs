@@ -1,9 +1,9 @@
 //! Turns one member's store into that of a group with a single voter, after the majority was lost for good.
 
-use super::contents::{Log, StoreContents, StoredSnapshot};
+use super::contents::{Log, StoreContents};
 use super::{DiskError, MapStateMachine, PublishedMap, Store};
+use crate::snapshot::{MapSnapshot, SnapshotMeta};
 use crate::types::{LeaderId, LogId, Membership, Vote};
-use openraft::SnapshotMeta;
 use quorate_model::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,10 +23,12 @@ impl Store {
         let (old, me) = (self.loaded().await, self.node.0);
         let mut state = old.state_at(old.last())?;
         Arc::make_mut(&mut state.map).recover(self.node, lost);
-        let term = old.log.vote.unwrap_or_default().leader_id.term + JUMP;
-        let last = Some(LogId::new(LeaderId::new(term, me), old.last().unwrap_or_default().index + JUMP));
+        let term = old.log.vote.map_or(0, |vote| vote.leader_id.term) + JUMP;
+        let last =
+            Some(LogId::new(LeaderId { term, node_id: me }, old.last().map_or(0, |id| id.index) + JUMP));
         state.last_applied = last;
-        state.membership = Membership::new(last, openraft::Membership::new(vec![[me].into()], ()));
+        state.membership =
+            Membership::new(last, openraft::Membership::new_with_defaults(vec![[me].into()], []));
         let data = Arc::new(state.encode().map_err(|error| DiskError::Content(error.to_string()))?);
         let meta = SnapshotMeta {
             last_log_id: last,
@@ -41,6 +43,6 @@ impl Store {
             incarnation: old.log.incarnation.max(Some(incarnation)),
             ..old.log
         };
-        self.rewrite(StoreContents { log, snapshot: Some(StoredSnapshot { meta, data }) }, shown).await
+        self.rewrite(StoreContents { log, snapshot: Some(MapSnapshot { meta, data }) }, shown).await
     }
 }

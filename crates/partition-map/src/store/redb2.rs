@@ -1,7 +1,8 @@
 //! Reads files of release 0.1: the same tables in the format of redb 2.
 
-use super::contents::{FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode};
+use super::contents::{FORMAT, Log, StoreContents, StoredEntry, decode};
 use super::error::DiskError;
+use crate::snapshot::MapSnapshot;
 use quorate_model::NodeId;
 use redb_2::{Database, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
@@ -54,7 +55,7 @@ fn load(path: &Path, node: NodeId) -> Result<StoreContents, Fault> {
         log.entries.insert(index.value(), StoredEntry { entry, bytes: bytes.value().len() });
     }
     let snapshot = match (value(&meta, "snapshot-meta")?, meta.get("snapshot")?) {
-        (Some(meta), Some(data)) => Some(StoredSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
+        (Some(meta), Some(data)) => Some(MapSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
         _ => None,
     };
     Ok(StoreContents { log, snapshot })

@@ -7,8 +7,7 @@ use super::disk::MapFile;
 use super::error::DiskError;
 use super::flush_times::FlushTimes;
 use super::memory::MemoryDisk;
-use crate::types::{LogId, Types};
-use openraft::storage::LogFlushed;
+use crate::types::LogId;
 use parking_lot::Mutex;
 use quorate_tasks::{Task, TaskFuture, begin_run};
 use std::io;
@@ -29,7 +28,6 @@ struct Job {
 /// How a job's completion is reported.
 enum JobCompletion {
     Unreported,
-    Flushed(LogFlushed<Types>),
     Reply(oneshot::Sender<io::Result<()>>),
     /// The file is closed first, and the thread ends.
     Closed(oneshot::Sender<()>),
@@ -82,14 +80,6 @@ impl StoreWriter {
         self.flush_times.lock().wait(Instant::now())
     }
 
-    /// Queues the entries. Raft is notified when they are durable.
-    pub(crate) async fn append(&self, entries: Vec<(u64, Vec<u8>)>, flushed: LogFlushed<Types>) {
-        let job = Job { change: Some(DiskWrite::Append(entries)), done: JobCompletion::Flushed(flushed) };
-        if let Err(mpsc::error::SendError(job)) = self.jobs.send(job).await {
-            job.done.notify(Err(closed()));
-        }
-    }
-
     /// Writes, and returns when it is durable.
     pub(crate) async fn write(&self, change: DiskWrite) -> io::Result<()> {
         let (reply, done) = oneshot::channel();
@@ -128,7 +118,6 @@ impl JobCompletion {
     fn notify(self, result: io::Result<()>) {
         match self {
             JobCompletion::Unreported | JobCompletion::Closed(_) => {}
-            JobCompletion::Flushed(flushed) => flushed.log_io_completed(result),
             // The caller may have been cancelled.
             JobCompletion::Reply(reply) => drop(reply.send(result)),
         }

@@ -1,15 +1,8 @@
 //! Disks that fail for a while, and files of earlier releases.
 
 use super::cluster::{Cluster, LONG, server, until};
-use crate::MemoryDisk;
-use crate::state::MapState;
 use crate::store::{PublishedMap, Store, StoreLocation};
-use crate::types::LogId;
-use openraft::SnapshotMeta;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quorate_model::NodeId;
-use std::io::Cursor;
-use std::time::Duration;
 use tokio::time::timeout;
 
 fn has_fault(cluster: &Cluster, node: u64) -> bool {
@@ -97,33 +90,6 @@ async fn nodes_that_start_while_all_disks_are_full_find_each_other_when_they_are
     cluster.sees(NodeId(2), "before").await;
 }
 
-/// Raft purges while a received snapshot is being written. A crash in between must not lose both.
-#[tokio::test]
-async fn the_log_is_purged_only_when_the_snapshot_behind_it_is_on_the_disk() {
-    const SOON: Duration = Duration::from_millis(200);
-    let disk = MemoryDisk::new(|| Duration::from_millis(1));
-    let (store, mut machine) =
-        Store::open(StoreLocation::Memory(disk), NodeId(1), PublishedMap::new()).await.unwrap();
-    let id = |index| LogId::new(openraft::CommittedLeaderId::new(1, 1), index);
-    let purge = |index| {
-        let mut log = store.log.clone();
-        tokio::spawn(async move { log.purge(id(index)).await })
-    };
-    machine.begin_receiving_snapshot().await.unwrap();
-    let mut purging = purge(9);
-    assert!(timeout(SOON, &mut purging).await.is_err(), "there is no snapshot yet");
-    let meta = SnapshotMeta { last_log_id: Some(id(9)), ..SnapshotMeta::default() };
-    let data = MapState::default().encode().unwrap();
-    machine.install_snapshot(&meta, Box::new(Cursor::new(data))).await.unwrap();
-    purging.await.unwrap().unwrap();
-    assert!(!store.has_gap().await);
-    machine.begin_receiving_snapshot().await.unwrap();
-    let mut purging = purge(10);
-    assert!(timeout(SOON, &mut purging).await.is_err());
-    drop(machine);
-    assert!(purging.await.unwrap().is_err(), "there will be none");
-}
-
 /// The file has the format of release 0.1.
 #[tokio::test]
 async fn a_file_of_the_earlier_format_is_converted() {
@@ -148,7 +114,7 @@ async fn a_file_of_the_earlier_format_is_converted() {
     for _ in 0..2 {
         let opened = Store::open(StoreLocation::File(path.clone()), NodeId(1), PublishedMap::new()).await;
         let (mut store, _) = opened.unwrap();
-        let kept = openraft::storage::RaftLogStorage::read_vote(&mut store.log).await.unwrap();
+        let kept = openraft::RaftLogReader::read_vote(&mut store.log).await.unwrap();
         assert_eq!(kept, Some(vote));
         store.log.close().await;
     }

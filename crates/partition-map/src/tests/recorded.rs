@@ -1,11 +1,11 @@
 //! The map's messages, log and snapshots, as released.
 
 use crate::format::{current, legacy};
+use crate::snapshot::SnapshotMeta;
 use crate::state::{MapState, Recent};
 use crate::store::{PublishedMap, Store, StoreLocation};
 use crate::types::{LogId, Membership, ProposalResult, RaftEntry, Vote};
 use crate::wire::{AppendReply, MapRequest, MapResponse, RaftRequest, SnapshotReply, VoteReply};
-use openraft::{EmptyNode, SnapshotMeta};
 use quorate_model::access::AccessState;
 use quorate_model::availability::Availability;
 use quorate_model::backups::BackupState;
@@ -87,7 +87,7 @@ fn recorded_log_and_messages() {
         .postcard::<RaftEntry>("log entry")
         .postcard::<Vote>("stored vote")
         .postcard::<LogId>("stored log id")
-        .postcard::<SnapshotMeta<u64, EmptyNode>>("stored snapshot-meta")
+        .postcard::<SnapshotMeta>("stored snapshot-meta")
         .postcard::<BTreeMap<NodeId, u64>>("stored incarnations")
         .postcard::<ClusterId>("stored cluster")
         .postcard::<RaftRequest>("raft request")

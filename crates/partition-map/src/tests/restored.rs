@@ -47,7 +47,7 @@ async fn a_restored_follower_stays_out_even_after_the_leader_that_knew_is_gone()
     rejoins(&cluster, FOLLOWER).await;
 }
 
-/// openraft resumes a leadership from the stored vote: this node would write other entries under ids that are in use.
+/// A node that resumed its leadership from the stored vote would write other entries under ids that are in use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_leader_does_not_resume_its_term() {
     let mut cluster = rolled_back(LEADER).await;

@@ -1,25 +1,25 @@
 //! openraft's own tests of a store.
 
 use crate::store::{LogStore, MapStateMachine, PublishedMap, Store, StoreLocation};
-use crate::types::{StorageError, Types};
-use openraft::StorageIOError;
-use openraft::testing::{StoreBuilder, Suite};
+use crate::types::Types;
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
 use quorate_model::NodeId;
 use tempfile::TempDir;
 
 struct Builder;
 
 impl StoreBuilder<Types, LogStore, MapStateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, MapStateMachine), StorageError> {
-        let dir = tempfile::tempdir().map_err(|e| StorageIOError::write(&e))?;
+    async fn build(&self) -> Result<(TempDir, LogStore, MapStateMachine), StorageError<Types>> {
+        let dir = tempfile::tempdir().unwrap();
         let place = StoreLocation::File(dir.path().join("map.redb"));
         let opened = Store::open(place, NodeId(1), PublishedMap::new()).await;
-        let (store, machine) = opened.map_err(|e| StorageIOError::write(&e))?;
+        let (store, machine) = opened.unwrap();
         Ok((dir, store.log, machine))
     }
 }
 
-#[test]
-fn the_store_passes_openrafts_suite() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn the_store_passes_openrafts_suite() {
+    Suite::test_all(Builder).await.unwrap();
 }
