@@ -4,7 +4,7 @@
 # the others they pass it with another BASE and without a binary, which the pattern in its COPY allows.
 
 ARG BASE=quorate-base:bookworm
-ARG RUST=rust:1-bookworm
+ARG RUST=rust:1.100-bookworm
 ARG DEBIAN=debian:bookworm-slim
 
 # The image of docker/make-base or of the next stage, and the binary of the host's build.

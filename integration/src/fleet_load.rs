@@ -128,7 +128,7 @@ impl FleetLoad {
 async fn write(shared: Arc<LoadShared>, database: String, first_entry: usize) {
     let entries: Vec<_> = shared.entries.values().collect();
     let (mut at, mut session) = (first_entry % entries.len(), None::<TestSession>);
-    for row in 0.. {
+    for row in 0..i32::MAX {
         let running = loop {
             match entries[at].1.try_read() {
                 Ok(running) => break running,

@@ -238,7 +238,7 @@ impl Invalidates for ReportKey {
 
 impl BroadcastHandler<RingIdentity> for Handler {
     type Key = ReportKey;
-    type Error = postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+    type Error = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
     fn receive_item(
         &mut self,

@@ -157,7 +157,7 @@ impl Codec {
         // HMAC takes keys of any length; one of up to a block is padded with zeros to a block.
         let mut block = [0; 64];
         block[..key.len()].copy_from_slice(key);
-        Codec { mac: <Hmac<Sha256> as hmac::digest::KeyInit>::new(&block.into()), others: Vec::new() }
+        Codec { mac: Hmac::new(&block.into()), others: Vec::new() }
     }
 
     /// Seals with the first key, and opens with all.

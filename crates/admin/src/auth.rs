@@ -100,8 +100,8 @@ impl AdminCaller {
                 .map(|token| token.role);
         }
         if self.verifier.is_none() {
-            return Some(OperatorRole::Admin)
-                .filter(|_| !self.replaced.as_ref().is_some_and(CancellationToken::is_cancelled));
+            let is_replaced = self.replaced.as_ref().is_some_and(CancellationToken::is_cancelled);
+            return (!is_replaced).then_some(OperatorRole::Admin);
         }
         let operator = map.access.operators.get(&self.name)?;
         (ScramVerifier::parse(&operator.verifier.0) == self.verifier).then_some(operator.role)

@@ -108,7 +108,7 @@ fn news_of(map: &PartitionMap, region: &str, known: &BTreeMap<String, u64>) -> (
     // The caller asks again and again for those that it cannot follow whole.
     manifests.sort_by_key(|(at, ..)| !known.contains_key(&news.servers[*at].key));
     for (at, bytes, manifest) in manifests {
-        news.servers[at].manifest = Some(manifest).filter(|_| size < MANIFEST_BYTES);
+        news.servers[at].manifest = (size < MANIFEST_BYTES).then_some(manifest);
         size += bytes;
     }
     (digest, news)

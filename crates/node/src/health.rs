@@ -15,7 +15,6 @@ use quorate_admin::problems::{Problem, ProblemSubject};
 use quorate_admin::verdicts::fault_problem;
 use quorate_model::{DiskReport, NodeFault, NodeId, NodeVerdicts, PartitionMap};
 use quorate_tasks::{NextRun, Task, TaskFuture};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,7 +182,7 @@ pub fn task(
 }
 
 #[deprecated(note = "use `start_task`")]
-pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
+pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> ! {
     loop {
         sleep(CHECK_INTERVAL).await;
         explain_start(context, readiness).await;
@@ -191,7 +190,7 @@ pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<
 }
 
 #[deprecated(note = "use `task`")]
-pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
+pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> ! {
     let mut history = CheckHistory::new(Instant::now());
     readiness.send_replace(Readiness::Serving);
     loop {

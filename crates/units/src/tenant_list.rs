@@ -50,7 +50,7 @@ pub fn parse(text: &str, parameters: &[&str]) -> Result<Vec<TenantRow>, LineFaul
     let known = |cells: &Vec<String>| {
         cells.iter().filter(|cell| parameters.contains(&as_name(cell).as_str())).count()
     };
-    let tables = [b',', b';', b'\t'].map(|delimiter| rows(text, delimiter));
+    let tables = b",;\t".map(|delimiter| rows(text, delimiter));
     let headers =
         tables.iter().flat_map(|table| (0..table.len().min(MAX_TITLE_ROWS)).map(move |at| &table[at..]));
     // A title may be a parameter's name too. It is then narrower than the header.

@@ -119,7 +119,7 @@ mod tests {
     fn a_commit_that_a_limit_has_cancelled_names_it_and_stays_unknown() {
         let refusal = SqlError::new("53100", "s.d has reached its quota of 30MB").bytes();
         let error = with_cause(&unknown_completion().bytes(), &refusal);
-        let [code, message] = [b'C', b'M'].map(|of| field(&error[HEADER_BYTES..], of).unwrap_or_default());
+        let [code, message] = b"CM".map(|of| field(&error[HEADER_BYTES..], of).unwrap_or_default());
         assert!(code == b"40003" && message.ends_with(b"cancelled: s.d has reached its quota of 30MB"));
     }
 

@@ -285,7 +285,7 @@ impl Restriction {
     fn add(&mut self, sql: &[u8]) {
         let out = &mut self.out;
         let close = |out: &mut Vec<u8>| {
-            for kind in [b'P', b'S'] {
+            for kind in *b"PS" {
                 message(out, b'C', |body| {
                     body.push(kind);
                     put_c_string(body, NAME);

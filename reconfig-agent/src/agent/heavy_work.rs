@@ -92,7 +92,7 @@ pub(super) async fn listed_step<T: Send>(
 }
 
 async fn report_progress(replica: &LocalReplica) -> ! {
-    let Some(instance) = replica.instance.real() else { return std::future::pending().await };
+    let Some(instance) = replica.instance.real() else { std::future::pending().await };
     let copied = instance.seed_progress();
     let sample = || {
         let done_bytes = copied.borrow().done_bytes;

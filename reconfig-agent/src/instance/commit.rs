@@ -143,7 +143,7 @@ impl Inner {
         let Epoch { data_loss, primary, config } = epoch;
         // Updates the current epoch and records the term with its timeline. A timeline's first row also
         // stores the transaction id horizon (see `super::promote`).
-        let horizon = self.horizon.lock().map_or(-1, |horizon| horizon);
+        let horizon = self.horizon.lock().unwrap_or(-1);
         let update = format!(
             "WITH now AS ( \
                  UPDATE quorate.epoch SET data_loss = {data_loss}, primary_epoch = {primary}, \

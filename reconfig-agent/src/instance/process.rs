@@ -194,8 +194,8 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     let status = tokio::select! {
         biased;
         status = child.wait() => status,
-        never = probe_forever(&inner, &postmaster) => match never {},
-        never = inner.receive_during_replay() => match never {},
+        never = probe_forever(&inner, &postmaster) => never,
+        never = inner.receive_during_replay() => never,
     };
     let _run = begin_run();
     // The child is reaped, so the signal has no effect.
@@ -239,9 +239,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
     inner.process.send_replace(PostmasterState::Exited { reason, at });
 }
 
-enum Never {}
-
-async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Never {
+async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> ! {
     let pid = postmaster.pid;
     *inner.refused_since.lock() = None;
     let asked = Asked::new(pid);

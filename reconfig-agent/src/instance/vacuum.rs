@@ -4,7 +4,6 @@ use super::Instance;
 use super::error::InstanceError;
 use super::session::{SqlPurpose, SqlSession};
 use quorate_model::Wraparound;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -62,13 +61,13 @@ impl Instance {
             };
             tokio::select! {
                 analyzed = analyze => analyzed?,
-                never = self.cancel_when_blocking(pid) => match never {},
+                never = self.cancel_when_blocking(pid) => never,
             }
         }
         Ok(())
     }
 
-    async fn cancel_when_blocking(&self, backend: u32) -> Infallible {
+    async fn cancel_when_blocking(&self, backend: u32) -> ! {
         let cancel = format!(
             "SELECT pg_cancel_backend({backend}) FROM pg_stat_activity \
              WHERE CASE WHEN wait_event_type = 'Lock' THEN {backend} = ANY (pg_blocking_pids(pid)) END LIMIT 1"

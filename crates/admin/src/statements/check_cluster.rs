@@ -108,7 +108,7 @@ impl AdminStatement for CheckCluster {
         checks.extend(has_probes.then(|| full_packets(&map, &probed)));
         note_unchecked(&map, &mut checks, &(&found.out_of_reach | &exhausted));
         let mut rows = Vec::from_iter(checks.iter().flat_map(|check| check_rows(check, None)));
-        let of_map = faults.as_ref().err().cloned();
+        let of_map = faults.as_ref().err().map(|problem| Problem::clone(problem));
         let of_backups = of_missing_backups(&map).map(|kind| Problem::new(cluster_subject(context), kind));
         let verdicts = crate::fleet::cluster_verdicts(context).await;
         let mut of_verdicts =

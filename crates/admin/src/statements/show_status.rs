@@ -112,11 +112,11 @@ async fn why_unconfirmed(context: &dyn AdminContext) -> (ProblemKind, Option<Nod
 }
 
 /// For `CHECK CLUSTER`: the faults of databases, or why there is no majority to tell them.
-pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Problem>, Problem> {
+pub(super) async fn database_faults(session: &StatementContext) -> Result<Vec<Problem>, Box<Problem>> {
     let context = session.context.as_ref();
     if !session.catch_up().await {
         let (kind, _) = why_unconfirmed(context).await;
-        return Err(Problem::new(cluster_subject(context), kind));
+        return Err(Box::new(Problem::new(cluster_subject(context), kind)));
     }
     let map = context.map();
     let (local, of_regions) =

@@ -12,7 +12,6 @@ use quorate_node::enrolment::wire::{CheckJoinPorts, MemberOutline};
 use quorate_ring::port_check;
 use quorate_transport::PROBE_BYTES;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -58,12 +57,12 @@ pub async fn check_ports(
         });
     tokio::select! {
         checked = checks => checked,
-        never = receive(tcp, udp, &arrivals) => match never {},
+        never = receive(tcp, udp, &arrivals) => never,
     }
 }
 
 /// Other traffic arrives too if this machine has the address of the node that it replaces.
-async fn receive(tcp: TcpListener, udp: UdpSocket, arrivals: &watch::Sender<Arrivals>) -> Infallible {
+async fn receive(tcp: TcpListener, udp: UdpSocket, arrivals: &watch::Sender<Arrivals>) -> ! {
     let length = port_check::datagram(&[0; 16]).len();
     let (mut buffer, mut connections) = (vec![0; length + 1], JoinSet::new());
     loop {

@@ -8,7 +8,6 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::io;
 use std::path::Path;
@@ -100,8 +99,8 @@ pub struct BoundStream(TlsStream<TcpStream>);
 
 impl TlsConnect<TlsStream<TcpStream>> for BoundChannel {
     type Stream = BoundStream;
-    type Error = Infallible;
-    type Future = Ready<Result<BoundStream, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<BoundStream, !>>;
 
     fn connect(self, stream: TlsStream<TcpStream>) -> Self::Future {
         ready(Ok(BoundStream(stream)))

@@ -51,11 +51,8 @@ impl CpuMeter {
                 continue;
             }
             sample.sessions_ms = sample.sessions_ms.saturating_sub(ms);
-            let role = self
-                .helpers
-                .get(&pid)
-                .copied()
-                .or_else(|| process::role(Some(pid).filter(|_| ms >= NOTABLE_MS)?));
+            let role =
+                self.helpers.get(&pid).copied().or_else(|| process::role((ms >= NOTABLE_MS).then_some(pid)?));
             let helper =
                 role.filter(|role| matches!(role, ProcessRole::BaseBackup | ProcessRole::Autovacuum));
             sample.helpers.extend(helper.map(|role| (pid, role)));

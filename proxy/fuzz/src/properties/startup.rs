@@ -16,7 +16,7 @@ fn reference_parse(body: &[u8]) -> Vec<(String, String)> {
         }
         _ => text(bytes),
     };
-    let pairs = strings.chunks_exact(2).take_while(|pair| !pair[0].is_empty());
+    let pairs = strings.as_chunks::<2>().0.iter().take_while(|pair| !pair[0].is_empty());
     pairs.map(|pair| (text(pair[0]), value(pair[0], pair[1]))).collect()
 }
 

@@ -11,7 +11,6 @@ use crate::instance::session::{SqlPurpose, SqlSession, within};
 use crate::instance::{Inner, no_links, orphan, stall};
 use quorate_tasks::Backoff;
 use rustix::process::Signal;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,7 +30,7 @@ const UNUSABLE_AFTER: Duration = Duration::from_secs(15);
 pub async fn first_session(inner: &Arc<Inner>, pid: u32, asked: &Asked) -> SqlSession {
     let session = tokio::select! {
         session = connect_when_ready(inner, pid, asked) => session,
-        never = watch_without_sql(inner, pid) => match never {},
+        never = watch_without_sql(inner, pid) => never,
     };
     inner.without_sql.end();
     *inner.refusal.lock() = None;
@@ -82,7 +81,7 @@ pub async fn has_status(inner: &Inner, pid: u32, status: &str) -> bool {
     line(1) == Some(&pid.to_string()) && line(8) == Some(status)
 }
 
-async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> Infallible {
+async fn watch_without_sql(inner: &Arc<Inner>, pid: u32) -> ! {
     let (database, replica) = (inner.database, inner.replica);
     let mut backoff = Backoff::new(REPLAY_POLL, LONGEST_PAUSE);
     let mut pause = backoff.next_delay();

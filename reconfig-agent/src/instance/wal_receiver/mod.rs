@@ -17,7 +17,6 @@ use quorate_model::{Lsn, Timeline};
 use quorate_tasks::{Task, report_failure, report_success, waiting};
 use rustix::process::Signal;
 use segment_writer::SegmentWriter;
-use std::convert::Infallible;
 use std::io;
 use std::net::Shutdown;
 use std::os::unix::fs::FileExt;
@@ -47,7 +46,7 @@ impl Drop for ShutdownOnDrop {
 
 impl Inner {
     /// Runs for as long as the postmaster does.
-    pub async fn receive_during_replay(self: &Arc<Self>) -> Infallible {
+    pub async fn receive_during_replay(self: &Arc<Self>) -> ! {
         let task = Task::new("instance.receive_wal").subject(self.replica).woken_by("tunnel");
         task.critical_until_done(self.clone().replace_walreceiver()).await;
         std::future::pending().await

@@ -88,7 +88,8 @@ impl HeapPage {
             let (header, data) = tuple.split_at_checked(TUPLE_HEADER_BYTES)?;
             RowVersion::new((&header[..]).get_u32_ne(), &header[18..], data)
         };
-        let rows = (1..).zip(pointers.chunks_exact(4)).filter_map(|(at, pointer)| Some((at, row(pointer)?)));
+        let rows =
+            (1..).zip(pointers.as_chunks::<4>().0).filter_map(|(at, pointer)| Some((at, row(pointer)?)));
         Some(HeapPage { lsn, rows: rows.collect() }).filter(|page| !page.rows.is_empty())
     }
 }
@@ -117,7 +118,9 @@ impl EpochRows {
             let file = entry.file_name().to_string_lossy().parse().unwrap_or(0);
             if file >= FIRST_USER_FILE && entry.metadata()?.len() <= TABLE_LIMIT_BYTES {
                 for (number, page) in (0..).zip(
-                    no_links::read(&directory.join(entry.file_name()))?.chunks_exact(PAGE_BYTES as usize),
+                    no_links::read(&directory.join(entry.file_name()))?
+                        .as_chunks::<{ PAGE_BYTES as usize }>()
+                        .0,
                 ) {
                     self.pages.extend(HeapPage::parse(page).map(|page| ((file, number), page)));
                 }

@@ -115,9 +115,7 @@ impl ImportFindings {
             lines.extend(
                 alike.iter().map(|one| format!("{}: {}: {}", one.kind.word(), one.subject, one.text)),
             );
-            lines.extend(
-                Some(format!("  remedy: {}", alike[0].remedy)).filter(|_| !alike[0].remedy.is_empty()),
-            );
+            lines.extend((!alike[0].remedy.is_empty()).then(|| format!("  remedy: {}", alike[0].remedy)));
         }
         Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")
     }

@@ -240,7 +240,7 @@ fn a_servers_settings_reach_the_other_region_as_the_table_says() {
         let owner = SettingOwner::Server(&east.servers[&server(&east)]);
         east.apply(east.change_settings(owner, &[(setting, Some(value.clone()))], 0).unwrap()).unwrap();
         tell(&east, &mut west);
-        let expected = Some(value).filter(|_| ServerTravelPath::Region.carries(setting.name));
+        let expected = ServerTravelPath::Region.carries(setting.name).then_some(value);
         assert_eq!(own(&west, setting), expected, "{}", setting.name);
     }
 }

@@ -99,14 +99,14 @@ async fn measure(
     for &event in BenchEvent::value_variants().iter().filter(|event| setup.has(**event)) {
         let (primary, copies_before) = (cluster.wait_healthy().await?, cluster.full_copies()?);
         // Clients of a machine that is away would measure their own connections.
-        let ports = cluster.ports(Some(primary.as_str()).filter(|_| event == BenchEvent::Reboot));
+        let ports = cluster.ports((event == BenchEvent::Reboot).then_some(primary.as_str()));
         let plan = LedgerPlan::over(&ports, 3).styled(&Style::STATELESS).without_readers();
         let ledger = Ledger::begin(plan.paced(Duration::from_millis(10))).await?;
         let (wal_before, began) = (value(&ports[0], WAL).await?, Instant::now());
         let pids = cluster.daemon_pids();
         let healed = tokio::select! {
             healed = cluster.go_through(event, &primary, args) => healed.context(event.name())?,
-            never = side::watch_memory(&pids, &mut peak_kib) => match never {},
+            never = side::watch_memory(&pids, &mut peak_kib) => never,
         };
         ledger.progress(50, LIMIT).await?;
         let (from, until) = (ledger.at(began), ledger.now());

@@ -6,7 +6,6 @@ use clap::ValueEnum;
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::patroni::{Patroni, Times};
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, logs, nemesis, wait};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -258,7 +257,7 @@ fn largest_kib(pids: &[u32]) -> u64 {
     pids.iter().filter_map(of).max().unwrap_or(0)
 }
 
-pub async fn watch_memory(pids: &[u32], peak_kib: &mut u64) -> Infallible {
+pub async fn watch_memory(pids: &[u32], peak_kib: &mut u64) -> ! {
     loop {
         *peak_kib = largest_kib(pids).max(*peak_kib);
         sleep(Duration::from_millis(500)).await;

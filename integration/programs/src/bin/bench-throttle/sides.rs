@@ -87,7 +87,7 @@ impl Setup {
         let noisy = [vec![tenants[0].clone()], tenants.split_off(TENANTS.len())].concat();
         let tenants = tenants.try_into().map_err(|_| anyhow!("four tenants"))?;
         let is_usable = on_small_disks != small_disks.is_empty();
-        Ok(Some(Setup { tenants, noisy, servers, small_disks, _unit: unit }).filter(|_| is_usable))
+        Ok(is_usable.then_some(Setup { tenants, noisy, servers, small_disks, _unit: unit }))
     }
 
     pub fn cluster(&self) -> Option<&Cluster> {

@@ -11,7 +11,6 @@ use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::ratio::Ratio;
 use quorate_integration::sql::TestSession;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, pgbench, ports, proxies, wait};
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 const READING_NAME: &str = "app~read";
@@ -134,7 +133,7 @@ async fn throughput(side: &ReadSide, mode: usize, has_writer: bool, seconds: u64
     }
 }
 
-async fn keep_writing(writes: &Endpoint) -> anyhow::Result<Infallible> {
+async fn keep_writing(writes: &Endpoint) -> anyhow::Result<!> {
     let writer = writes.session().await?;
     loop {
         writer.run(COUNT_UP).await?;

@@ -48,7 +48,7 @@ pub async fn receive(stream: &mut dyn ServerIo) -> anyhow::Result<(u8, Vec<u8>)>
         return Ok((kind, body));
     }
     let field = |letter| error_field(&body, letter);
-    let text = Vec::from_iter([b'M', b'D', b'H'].into_iter().filter_map(field)).join(". ");
+    let text = Vec::from_iter(b"MDH".iter().copied().filter_map(field)).join(". ");
     Err(ServerRefusal { code: field(b'C').unwrap_or_default(), text }.into())
 }
 

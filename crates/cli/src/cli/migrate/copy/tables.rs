@@ -42,7 +42,7 @@ impl CopyMeter {
         is_known.then(|| (elapsed.as_secs_f64() * left as f64 / done as f64).ceil() as u64)
     }
 
-    async fn report(&self, link: &DatabaseLink<'_>, step: &mut LongStep) -> std::convert::Infallible {
+    async fn report(&self, link: &DatabaseLink<'_>, step: &mut LongStep) -> ! {
         let mut reported = None::<Instant>;
         loop {
             let done_bytes = self.done_bytes.get();
@@ -97,7 +97,7 @@ impl DatabaseLink<'_> {
             (0..count.min(self.copier.work.jobs.into())).map(|_| self.copy_queued(&queue, snapshot, &meter));
         tokio::select! {
             copied = try_join_all(workers) => copied?,
-            never = meter.report(self, &mut step) => match never {},
+            never = meter.report(self, &mut step) => never,
         };
         self.report(ImportReport::Copying { done_bytes: total_bytes, total_bytes, seconds_left: None }).await;
         Ok(())
