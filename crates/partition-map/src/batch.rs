@@ -1,7 +1,8 @@
 //! Batches proposals. Those that arrive while an entry is written and replicated share the next entry, so a
 //! burst costs few flushes and a single proposal is not delayed.
 
-use crate::types::{MapProposal, ProposalResult, Proposals, Raft};
+use crate::store::Raft;
+use crate::types::{MapProposal, ProposalResult, Proposals};
 use crate::wire::encoded_bytes;
 use openraft::errors::{ClientWriteError, RaftError};
 use quorate_tasks::{begin_run, once};

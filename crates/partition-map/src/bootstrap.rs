@@ -1,6 +1,6 @@
 //! Creates the Raft group at the first start of a cluster.
 
-use crate::types::Raft;
+use crate::store::Raft;
 use crate::wire::IsInitialised;
 use openraft::EmptyNode;
 use openraft::errors::{InitializeError, RaftError};

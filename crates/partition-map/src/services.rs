@@ -6,8 +6,8 @@ use crate::members::RemovalRequests;
 use crate::rejoin::responder;
 use crate::rollback::{Acknowledgements, KnownVoters};
 use crate::snapshot::{PartialSnapshot, SnapshotChunk};
-use crate::store::{LogStore, PublishedMap};
-use crate::types::{LogId, MapProposal, ProposalResult, Raft};
+use crate::store::{LogStore, PublishedMap, Raft};
+use crate::types::{LogId, MapProposal, ProposalResult};
 use crate::wire::{
     AppendReply, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest, SnapshotReply,
 };

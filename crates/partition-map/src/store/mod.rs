@@ -30,7 +30,7 @@ pub use memory::MemoryDisk;
 
 use crate::rollback::{DurableMark, KnownVoters, StoreSummary};
 use crate::state::MapState;
-use crate::types::NO_LEADER;
+use crate::types::{NO_LEADER, Types};
 use contents::{Log, StoreContents};
 use disk::MapFile;
 use machine::CurrentSnapshot;
@@ -39,6 +39,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use writer::StoreWriter;
+
+/// Raft on this store.
+pub(crate) type Raft = openraft::Raft<Types, MapStateMachine>;
 
 /// Where a node's copy is kept.
 #[derive(Clone)]
