@@ -102,3 +102,28 @@ async fn a_follower_on_a_slow_link_gets_a_large_entry() {
     map.propose(server("after")).await.unwrap();
     cluster.sees(THREE, "after").await;
 }
+
+/// Heartbeats time out on such links, so the leader's last acknowledgement is always older than its lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_commits_over_links_that_are_slower_than_its_lease() {
+    let cluster = three_led_by_the_first().await;
+    cluster.links().raft_delay = Some(Duration::from_millis(300));
+    for name in ["first", "second", "third"] {
+        cluster.map(ONE).propose(server(name)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposals_share_the_entries_of_a_leader_with_a_slow_disk() {
+    let flush_ms = Arc::new(AtomicU64::new(1));
+    let pace = flush_ms.clone();
+    let disk = MemoryDisk::new(move || Duration::from_millis(pace.load(Ordering::Relaxed)));
+    let cluster = Cluster::prepare(3).await.in_memory().with_disk(ONE, disk).led_by(ONE).started(3).await;
+    flush_ms.store(400, Ordering::Relaxed);
+    // One entry for each would take longer than a proposal may.
+    let propose = async |number: u64| {
+        tokio::time::sleep(Duration::from_millis(10 * number)).await;
+        cluster.map(TWO).propose(server(&format!("s{number}"))).await
+    };
+    futures::future::try_join_all((0..100).map(propose)).await.unwrap();
+}

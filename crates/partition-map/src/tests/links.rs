@@ -20,6 +20,8 @@ pub(super) struct Links {
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     /// Added to the round trip of every poll.
     pub(super) poll_delay: Option<Duration>,
+    /// Added to the round trip of every call of Raft.
+    pub(super) raft_delay: Option<Duration>,
     /// The rate at which calls reach a node.
     pub(super) bytes_per_ms: BTreeMap<NodeId, u64>,
     /// Nodes that have polled for an election.
@@ -75,7 +77,8 @@ impl PeerNetwork for FilteredPeers {
         let delay = self.links.lock().poll_delay.filter(|_| is_poll);
         let rate = self.links.lock().bytes_per_ms.get(&to).copied();
         let sending = rate.map(|rate| Duration::from_millis(body.len() as u64 / rate));
-        if let Some(delay) = delay.or(sending) {
+        let raft_delay = self.links.lock().raft_delay.filter(|_| service == Service::Raft);
+        if let Some(delay) = delay.or(raft_delay).or(sending) {
             tokio::time::sleep(delay.min(limit)).await;
             if delay >= limit {
                 return Err(CallError::Timeout(limit));

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod chunks;
 mod cluster;
 mod disks;
 mod half_working;
