@@ -16,6 +16,9 @@ const SNAPSHOT_EVERY_ENTRIES: u64 = 1000;
 const ENTRIES_KEPT: u64 = 1000;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 2_000;
 const APPEND_ENTRIES_MAX: u64 = 256;
+/// A leader takes proposals for this long after a quorum has last answered. With the lease as that limit, it would
+/// refuse them on slow disks and links.
+pub(crate) const LONGEST_QUORUM_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct MapConfig {
@@ -112,10 +115,10 @@ impl MapConfig {
             enable_elect: false,
             // A leader that restarts would campaign without a poll, and could depose its successor.
             enable_leader_restore: Some(false),
-            // The lease.
-            election_timeout_max: self.election_min_ms,
-            // Unused, but it must be less.
+            election_timeout_max: self.election_min_ms + LONGEST_QUORUM_WAIT.as_millis() as u64,
             election_timeout_min: self.election_min_ms - 1,
+            // Its followers elect a successor only when it falls silent.
+            removed_leader_step_down: openraft::StepDownPolicy::After(0),
             // The deadline of a heartbeat. An append with entries gets a `TransferAllowance` on top.
             heartbeat_interval: self.election_min_ms - 2,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,

@@ -260,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_leader_knows_of_no_leader() {
-        let metrics = Metrics { state: ServerState::Follower, ..report(ServerState::Leader) };
+    fn a_leader_that_has_stepped_down_knows_of_no_leader() {
+        let metrics = Metrics { state: ServerState::Learner, ..report(ServerState::Leader) };
         assert_eq!(leadership(&metrics, None, TIMEOUT).leader, None);
     }
 

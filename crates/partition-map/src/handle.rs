@@ -382,6 +382,8 @@ impl MapHandle {
             if left.is_zero() {
                 break;
             }
+            // Two nodes may each name the other while the leadership changes.
+            let was_redirected = hint.is_some();
             let Some(target) = self.target(hint.take(), attempt) else {
                 sleep(ASK_PAUSE).await;
                 continue;
@@ -401,7 +403,7 @@ impl MapHandle {
                 Ok(Err(NotServed::Uncertain)) | Err(_) => asked_leader = true,
                 Ok(Ok(answer)) => return Ok(answer),
             }
-            if hint.is_none_or(|leader| leader == self.0.node) {
+            if was_redirected || hint.is_none_or(|leader| leader == self.0.node) {
                 sleep(ASK_PAUSE).await;
             }
         }

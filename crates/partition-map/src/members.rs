@@ -218,7 +218,10 @@ impl MembershipManager {
         } else {
             // Metrics show a membership from when it is appended. The removal counts once it is committed.
             seen.last_applied >= *seen.membership_config.log_id()
-                && self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_ok()
+                && matches!(
+                    timeout(CHANGE_TIMEOUT, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await,
+                    Ok(Ok(_))
+                )
         };
         if is_out {
             self.acknowledged.forget(node);

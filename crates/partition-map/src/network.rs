@@ -182,7 +182,7 @@ impl RaftNetworkV2<Types> for RaftLink {
             };
             self.check_log(vote.leader_id)?;
             match reply {
-                Ok(reply) if reply.vote != vote => return Ok(reply),
+                Ok(reply) if reply.vote > vote => return Ok(reply),
                 Ok(reply) if is_last => {
                     let mark = DurableMark { vote: vote.leader_id, last: snapshot.meta.last_log_id };
                     self.acknowledged.record(NodeId(self.target), mark);

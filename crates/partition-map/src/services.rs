@@ -9,13 +9,14 @@ use crate::snapshot::{PartialSnapshot, SnapshotChunk};
 use crate::store::{LogStore, PublishedMap, Raft};
 use crate::types::{LogId, MapProposal, ProposalResult};
 use crate::wire::{
-    AppendReply, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest, SnapshotReply,
+    AppendReply, Candidacy, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest, SnapshotReply,
+    VoteReply,
 };
 use async_trait::async_trait;
-use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::{AppendError, SnapshotResponse, VoteRequest};
+use openraft::{LinearizerOption, ReadPolicy};
 use parking_lot::Mutex;
 use quorate_model::{CommandError, NodeId};
 use quorate_transport::{Protocol, Replied, RequestHandler, RpcError};
@@ -65,8 +66,7 @@ impl RequestHandler for RaftService {
                 if !wait.is_zero() {
                     sleep(wait).await;
                 }
-                let request = VoteRequest::new(rpc.vote, rpc.last_log_id);
-                Ok(reply.with(self.raft.vote(request).await.map_err(|e| fault(&e))?))
+                Ok(reply.with(self.vote(rpc).await?))
             }
             IncomingRaft::Snapshot { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
@@ -77,6 +77,16 @@ impl RequestHandler for RaftService {
 }
 
 impl RaftService {
+    /// Raft refuses a vote for as long as [`LONGEST_QUORUM_WAIT`](crate::config::LONGEST_QUORUM_WAIT) after a leader's
+    /// request, unless that leader has stepped aside. Here the end of the much shorter lease counts as that.
+    async fn vote(&self, Candidacy { vote, last_log_id }: Candidacy) -> Result<VoteReply, RpcError> {
+        let own = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
+        let (own, renewed) = own.await.map_err(|e| fault(&e))?;
+        let is_over = renewed.is_none_or(|at| openraft::Instant::elapsed(&at) >= self.lease);
+        let request = VoteRequest { vote, last_log_id, leadership_transfer_from: is_over.then_some(own) };
+        self.raft.vote(request).await.map_err(|e| fault(&e))
+    }
+
     async fn receive(&self, chunk: SnapshotChunk) -> Result<SnapshotReply, RpcError> {
         let leader = chunk.vote;
         let own = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|e| fault(&e))?;
@@ -91,7 +101,6 @@ impl RaftService {
                 .await
                 .map(Ok)
                 .map_err(|e| fault(&e)),
-            // Any other vote would end the transfer.
             Ok(None) => Ok(Ok(SnapshotResponse::new(leader))),
             Err(mismatch) => Ok(Err(mismatch)),
         }
@@ -190,7 +199,9 @@ impl MapService {
 
     /// Raft confirms with a quorum that this node still leads.
     async fn read_index(&self) -> Result<Option<LogId>, NotServed> {
-        match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+        // The heartbeat that confirms it follows the one that is under way.
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * self.lease);
+        match self.raft.get_read_log_id(option).await {
             Ok((index, _)) => Ok(Some(*index.log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(NotServed::NotLeader(forward.leader_id))

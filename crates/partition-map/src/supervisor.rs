@@ -379,7 +379,7 @@ impl Running {
         supervisor
             .leadership
             .send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
-        if let Err(error) = self.run.raft.shutdown().await {
+        if let Err(error) = self.run.raft.try_shutdown().await {
             tracing::warn!(%node, %error, "the map did not stop cleanly");
         }
         self.store

@@ -27,7 +27,7 @@ pub(crate) type MetricsReceiver = alias::WatchReceiverOf<Types, Metrics>;
 /// Lower than every leader that was elected.
 pub(crate) const NO_LEADER: LeaderId = LeaderId { term: 0, node_id: 0 };
 
-/// A leader that has restarted still has its own vote, but leads only after another election.
+/// A removed leader that has stepped down still has its own vote.
 pub(crate) fn leader_of(metrics: &Metrics) -> Option<u64> {
     metrics.current_leader.filter(|leader| *leader != metrics.id || metrics.state == ServerState::Leader)
 }
