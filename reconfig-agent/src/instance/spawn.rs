@@ -58,6 +58,8 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
             if rustix::process::getppid() != Some(daemon) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
+            // The daemon's allocator turns them off, and children inherit that.
+            let _ = rustix::thread::disable_transparent_huge_pages(false);
             // Best effort: descriptors of the daemon are close-on-exec anyway.
             libc::syscall(
                 libc::SYS_close_range,
@@ -139,5 +141,14 @@ mod tests {
         let ignored = said.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
         let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
         assert_eq!(ignored & (1 << (libc::SIGQUIT - 1)), 0, "{ignored:x}");
+    }
+
+    #[tokio::test]
+    async fn children_may_use_transparent_huge_pages() {
+        rustix::thread::disable_transparent_huge_pages(true).unwrap();
+        let mut command = command(Path::new("/bin/cat"), &OsUser::for_instances().unwrap(), Signal::QUIT);
+        let status = command.arg("/proc/self/status").output().await.unwrap().stdout;
+        let kernel_has_them = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        assert_eq!(String::from_utf8_lossy(&status).contains("THP_enabled:\t1"), kernel_has_them);
     }
 }
