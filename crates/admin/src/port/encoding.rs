@@ -22,8 +22,8 @@ impl StatementResult {
         let mut encoded = Vec::with_capacity(rows.len());
         for row in rows {
             debug_assert_eq!(row.len(), columns.len(), "{tag}");
-            for (value, column) in row.iter().zip(columns) {
-                encode(&mut encoder, value, column.kind)?;
+            for ((value, column), field) in row.iter().zip(columns).zip(fields.iter()) {
+                encode(&mut encoder, value, column.kind, field.format())?;
             }
             encoded.push(Ok(encoder.take_row()));
         }
@@ -33,13 +33,22 @@ impl StatementResult {
     }
 }
 
-fn encode(encoder: &mut DataRowEncoder, value: &ResultValue, kind: ColumnType) -> PgWireResult<()> {
+fn encode(
+    encoder: &mut DataRowEncoder,
+    value: &ResultValue,
+    kind: ColumnType,
+    format: FieldFormat,
+) -> PgWireResult<()> {
     match (value, kind) {
         // A log may hold one, and a client would take it for the end.
         (ResultValue::Text(text), _) if text.contains('\0') => encoder.encode_field(&text.replace('\0', "")),
         (ResultValue::Text(text), _) => encoder.encode_field(text),
         (ResultValue::Int(number), _) => encoder.encode_field(number),
         (ResultValue::Bool(truth), _) => encoder.encode_field(truth),
+        // pgwire would write 1.0 as 1, which would also reach the commands' JSON.
+        (ResultValue::Float(number), _) if format == FieldFormat::Text => {
+            encoder.encode_field(&format!("{number:?}"))
+        }
         (ResultValue::Float(number), _) => encoder.encode_field(number),
         (ResultValue::Null, ColumnType::Text) => encoder.encode_field(&None::<String>),
         (ResultValue::Null, ColumnType::Int) => encoder.encode_field(&None::<i64>),
@@ -83,4 +92,17 @@ pub(super) fn error_info(error: SqlError) -> ErrorInfo {
 
 pub(super) fn user_error(error: SqlError) -> PgWireError {
     PgWireError::UserError(Box::new(error_info(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_whole_float_keeps_its_decimal_point() {
+        let field = FieldInfo::new("ratio".to_owned(), None, None, Type::FLOAT8, FieldFormat::Text);
+        let mut encoder = DataRowEncoder::new(Arc::new(vec![field]));
+        encode(&mut encoder, &ResultValue::Float(1.0), ColumnType::Float, FieldFormat::Text).unwrap();
+        assert_eq!(&encoder.take_row().data[..], b"\0\0\0\x031.0");
+    }
 }
