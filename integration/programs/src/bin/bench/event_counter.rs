@@ -13,8 +13,17 @@ use tokio::process::{Child, Command};
 
 const SYSTEM_CALLS: &str = "raw_syscalls:sys_enter";
 const C_ALLOCATORS: [&str; 3] = ["malloc", "calloc", "realloc"];
-/// The daemon's Rust code calls these, and its TLS library those of C.
-const MIMALLOC: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+/// The daemon's Rust code calls these, and its TLS library those of C. Release 0.9 has only the aligned ones.
+const MIMALLOC: [&str; 8] = [
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+    "mi_malloc",
+    "mi_zalloc",
+    "mi_realloc",
+    "mi_wmalloc_small",
+    "mi_wzalloc_small",
+];
 const PERF_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -37,7 +46,8 @@ impl EventCounter {
         let counter = EventCounter { pids: pids.to_vec(), group: format!("quorate_bench_{pid}") };
         counter.add_probes(&c_library_of(*pid)?, &C_ALLOCATORS).await?;
         if are_daemons {
-            counter.add_probes(&std::fs::read_link(format!("/proc/{pid}/exe"))?, &MIMALLOC).await?;
+            let daemon = std::fs::read_link(format!("/proc/{pid}/exe"))?;
+            counter.add_probes(&daemon, &allocators_of(&daemon).await?).await?;
         }
         Ok(counter)
     }
@@ -82,6 +92,15 @@ impl Drop for EventCounter {
         let probes = format!("{}:*", self.group);
         let _ = std::process::Command::new("perf").args(["probe", "--del", &probes]).output();
     }
+}
+
+async fn allocators_of(daemon: &Path) -> anyhow::Result<Vec<&'static str>> {
+    let mut perf = Command::new("perf");
+    perf.args(["probe", "--no-demangle", "--funcs=mi_*", "--exec"]).arg(daemon);
+    let listed = driver::run(perf, "", PERF_LIMIT).await?.out;
+    let found = Vec::from_iter(MIMALLOC.into_iter().filter(|name| listed.lines().any(|line| line == *name)));
+    ensure!(!found.is_empty(), "{} has no symbols of mimalloc", daemon.display());
+    Ok(found)
 }
 
 fn c_library_of(pid: u32) -> anyhow::Result<PathBuf> {
