@@ -32,7 +32,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COLUMNS: &[Column] = &[
     text(
         "check",
-        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, packets, disks, `verdicts` (faulty nodes), `map` (the cluster map), databases, backups or tasks.",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations, access, key, password, packets, disks, `verdicts` (faulty nodes), `map` (the cluster map), databases, backups or tasks.",
     ),
     text("result", "ok; or warning or failed, with a row for each finding."),
     text("detail", "What was found."),

@@ -20,7 +20,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "DATABASE"],
     permission: Permission::OPERATOR,
     syntax: "SWITCHOVER DATABASE s.d [TO node] [WAIT 'time'] [NO ABORT] [KEY 'k']",
-    help: "makes another replica the primary; clients stay connected. WAIT: for how long it waits for a moment \
+    help: "makes another replica the primary while clients stay connected; WAIT: for how long it waits for a moment \
         without long transactions; NO ABORT: it then gives up instead of aborting them",
     example: "SWITCHOVER DATABASE shop.app TO n2",
     parse: |cursor| {

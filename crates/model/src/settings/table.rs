@@ -218,7 +218,7 @@ settings! {
     /// UNDROP DATABASE works for this long, if disks allow.
     KEEP_DROPPED_S "keep_dropped_s": Integer(0, u32::MAX) = "604800", CLUSTER, Placement;
 
-    /// A database without a statement or a login for this long stops its processes. The next one wakes it.
+    /// A database without a statement for this long stops its processes. The next one wakes it.
     SLEEP_AFTER "sleep_after": Seconds(0, 366 * 86_400) = "0", INHERITED, Sleep by Operator;
     /// Memory of each node for the awake replicas of such databases. They never get more than half of the node's.
     AWAKE_MEMORY "awake_memory": Quantity(Bytes, 64 * MB, 1 << 50) = "unlimited", CLUSTER, Sleep;
