@@ -21,6 +21,7 @@ mod bootstrap;
 mod config;
 mod contact;
 mod election;
+mod entry;
 mod error;
 mod fitness;
 mod format;

@@ -7,8 +7,8 @@ use crate::snapshot::{MapSnapshot, RaftSnapshot};
 use crate::transfer::TransferAllowance;
 use crate::types::{LeaderId, Types, Vote};
 use crate::wire::{
-    AppendEntries, AppendReply, Candidacy, InstallSnapshot, RaftRequest, RequestVote, VoteReply,
-    encoded_bytes,
+    AppendEntries, AppendReply, AppendRequest, Candidacy, InstallSnapshot, RaftRequest, RequestVote,
+    VoteReply, encoded_bytes,
 };
 use futures::FutureExt;
 use openraft::EmptyNode;
@@ -136,6 +136,13 @@ impl RaftNetworkV2<Types> for RaftLink {
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
         let before = self.acknowledged.of(node);
         let must_match = before.vote == vote && previous <= before.last;
+        let entries = rpc.entries.into_iter().map(Into::into).collect();
+        let rpc = AppendRequest {
+            vote: rpc.vote,
+            prev_log_id: previous,
+            entries,
+            leader_commit: rpc.leader_commit,
+        };
         let bytes = rpc.entries.iter().map(encoded_bytes).sum::<usize>() as u64;
         let reply =
             self.replicate(AppendEntries(rpc), RPCTypes::AppendEntries, bytes, option.hard_ttl()).await?;

@@ -9,13 +9,13 @@ use crate::snapshot::{PartialSnapshot, SnapshotChunk};
 use crate::store::{LogStore, PublishedMap, Raft};
 use crate::types::{LogId, MapProposal, ProposalResult};
 use crate::wire::{
-    AppendReply, Candidacy, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest, SnapshotReply,
-    VoteReply,
+    AppendReply, AppendRequest, Candidacy, IncomingMap, IncomingRaft, MapRequest, NotServed, RaftRequest,
+    SnapshotReply, VoteReply,
 };
 use async_trait::async_trait;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::{AppendError, SnapshotResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse, VoteRequest};
 use openraft::{LinearizerOption, ReadPolicy};
 use parking_lot::Mutex;
 use quorate_model::{CommandError, NodeId};
@@ -55,11 +55,7 @@ impl RequestHandler for RaftService {
         match request.into_incoming() {
             IncomingRaft::Append { rpc, reply } => {
                 self.contact.record_request(&rpc.vote, Instant::now());
-                Ok(reply.with(match self.raft.append_entries(rpc).await.map_err(|e| fault(&e))? {
-                    Ok(_) => AppendReply::Success,
-                    Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
-                    Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
-                }))
+                Ok(reply.with(self.append(rpc).await?))
             }
             IncomingRaft::Vote { rpc, reply } => {
                 let wait = self.contact.record_vote_request(from, self.lease, Instant::now());
@@ -77,6 +73,17 @@ impl RequestHandler for RaftService {
 }
 
 impl RaftService {
+    async fn append(&self, request: AppendRequest) -> Result<AppendReply, RpcError> {
+        let AppendRequest { vote, prev_log_id, entries, leader_commit } = request;
+        let entries = entries.into_iter().map(Into::into).collect();
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        Ok(match self.raft.append_entries(request).await.map_err(|e| fault(&e))? {
+            Ok(_) => AppendReply::Success,
+            Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+        })
+    }
+
     /// Raft refuses a vote for as long as [`LONGEST_QUORUM_WAIT`](crate::config::LONGEST_QUORUM_WAIT) after a leader's
     /// request, unless that leader has stepped aside. Here the end of the much shorter lease counts as that.
     async fn vote(&self, Candidacy { vote, last_log_id }: Candidacy) -> Result<VoteReply, RpcError> {

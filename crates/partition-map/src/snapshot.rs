@@ -1,6 +1,7 @@
 //! A snapshot of the map, and the chunks in which it is sent. Pure.
 
-use crate::types::{LogId, Membership, Types, Vote};
+use crate::entry::Membership;
+use crate::types::{LogId, Types, Vote};
 use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -35,11 +36,17 @@ pub(crate) struct SnapshotChunk {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChunkError {
     /// The receiver lacks the earlier chunks, so the sender must start again.
-    SnapshotMismatch { expect: ChunkPosition, got: ChunkPosition },
+    SnapshotMismatch(ChunkMismatch),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ChunkPosition {
+pub(crate) struct ChunkMismatch {
+    expect: ChunkPosition,
+    got: ChunkPosition,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ChunkPosition {
     id: String,
     offset: u64,
 }
@@ -47,7 +54,10 @@ pub(crate) struct ChunkPosition {
 impl MapSnapshot {
     pub(crate) fn into_raft(self) -> RaftSnapshot {
         let SnapshotMeta { last_log_id, last_membership, .. } = self.meta.clone();
-        RaftSnapshot { meta: openraft::SnapshotMeta { last_log_id, last_membership }, snapshot: self }
+        RaftSnapshot {
+            meta: openraft::SnapshotMeta { last_log_id, last_membership: last_membership.into() },
+            snapshot: self,
+        }
     }
 
     pub(crate) fn chunk_at(&self, offset: usize, vote: Vote) -> SnapshotChunk {
@@ -78,7 +88,10 @@ impl PartialSnapshot {
         let received = if self.transfer == transfer { self.data.len() as u64 } else { 0 };
         if offset > received {
             let position = |offset| ChunkPosition { id: meta.snapshot_id.clone(), offset };
-            return Err(ChunkError::SnapshotMismatch { expect: position(0), got: position(offset) });
+            return Err(ChunkError::SnapshotMismatch(ChunkMismatch {
+                expect: position(0),
+                got: position(offset),
+            }));
         }
         self.transfer = transfer;
         self.data.truncate(offset as usize);

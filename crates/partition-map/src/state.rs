@@ -1,6 +1,7 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
-use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
+use crate::entry::Membership;
+use crate::types::{LogId, MapProposal, ProposalId, ProposalResult};
 use quorate_model::PartitionMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};

@@ -20,7 +20,6 @@ pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
 pub(crate) type RaftEntry = alias::EntryOf<Types>;
-pub(crate) type Membership = alias::StoredMembershipOf<Types>;
 pub(crate) type Metrics = openraft::RaftMetrics<Types>;
 pub(crate) type MetricsReceiver = alias::WatchReceiverOf<Types, Metrics>;
 

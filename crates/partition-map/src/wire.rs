@@ -1,9 +1,10 @@
 //! Messages between nodes about the map.
 
+use crate::entry::LogEntry;
 use crate::rollback::{DurableMark, KnownVoters};
 use crate::snapshot::{ChunkError, SnapshotChunk};
 use crate::types::{LogId, MapProposal, ProposalResult, Types, Vote};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteResponse};
+use openraft::raft::{SnapshotResponse, VoteResponse};
 use quorate_transport::{BareReply, PeerProtocol, Service};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ quorate_transport::requests! {
     /// `Service::Raft`: Raft's own requests.
     #[derive(Serialize, Deserialize)]
     pub(crate) enum RaftRequest -> BareReply, handled as IncomingRaft {
-        Append(rpc: AppendEntriesRequest<Types>) as AppendEntries -> AppendReply,
+        Append(rpc: AppendRequest) as AppendEntries -> AppendReply,
         Vote(rpc: Candidacy) as RequestVote -> VoteReply,
         Snapshot(rpc: SnapshotChunk) as InstallSnapshot -> SnapshotReply,
     }
@@ -24,6 +25,14 @@ impl PeerProtocol for RaftRequest {
 /// The size of a part of a message, without encoding it.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialized_size(value).unwrap_or_default()
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct AppendRequest {
+    pub(crate) vote: Vote,
+    pub(crate) prev_log_id: Option<LogId>,
+    pub(crate) entries: Vec<LogEntry>,
+    pub(crate) leader_commit: Option<LogId>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -1,8 +1,9 @@
 //! The snapshots of releases 0.1 to 0.8. Each format has the parts of the one before it, followed by its own.
 
 use super::DecodeError;
+use crate::entry::Membership;
 use crate::state::{MapState, Recent};
-use crate::types::{LogId, Membership};
+use crate::types::LogId;
 use quorate_model::PartitionMap;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;

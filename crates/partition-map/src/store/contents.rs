@@ -1,10 +1,10 @@
 //! The persistent state and the writes that change it, independent of the medium.
 
 use super::error::DiskError;
+use crate::entry::{LogEntry, LogPayload};
 use crate::snapshot::MapSnapshot;
 use crate::state::MapState;
-use crate::types::{LogId, RaftEntry, Vote};
-use openraft::EntryPayload;
+use crate::types::{LogId, Vote};
 use quorate_model::{ClusterId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,7 +16,7 @@ pub(super) const FORMAT: u32 = 2;
 /// An entry and its encoded size.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredEntry {
-    pub(crate) entry: RaftEntry,
+    pub(crate) entry: LogEntry,
     pub(crate) bytes: usize,
 }
 
@@ -82,7 +82,7 @@ impl StoreContents {
         let mut state = state.map_err(DiskError::Content)?.unwrap_or_default();
         let (applied, last) = (state.last_applied.map(|id| id.index), last.map(|id| id.index));
         for (index, held) in &self.log.entries {
-            if let EntryPayload::Normal(proposals) = &held.entry.payload
+            if let LogPayload::Normal(proposals) = &held.entry.payload
                 && applied < Some(*index)
                 && Some(*index) <= last
             {

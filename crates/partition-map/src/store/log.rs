@@ -2,10 +2,11 @@
 
 use super::contents::{DiskWrite, Log, StoredEntry, encode};
 use super::writer::StoreWriter;
+use crate::entry::{LogEntry, LogPayload};
 use crate::rollback::DurableMark;
 use crate::types::{LogId, MapProposal, RaftEntry, Types, Vote};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId};
 use std::collections::BTreeSet;
@@ -59,7 +60,7 @@ impl LogStore {
             _ => false,
         };
         self.log.lock().entries.values().any(|held| match &held.entry.payload {
-            EntryPayload::Normal(proposals) => proposals.0.iter().any(registers),
+            LogPayload::Normal(proposals) => proposals.0.iter().any(registers),
             _ => false,
         })
     }
@@ -104,7 +105,7 @@ impl LogStore {
     /// The voters of the last membership entry that has not been purged.
     pub(crate) fn voter_configs(&self) -> Option<Vec<BTreeSet<u64>>> {
         self.log.lock().entries.values().rev().find_map(|held| match &held.entry.payload {
-            EntryPayload::Membership(membership) => Some(membership.get_joint_config().clone()),
+            LogPayload::Membership(membership) => Some(membership.configs.clone()),
             _ => None,
         })
     }
@@ -143,7 +144,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<RaftEntry>> {
-        Ok(self.log.lock().entries.range(range).map(|(_, held)| held.entry.clone()).collect())
+        Ok(self.log.lock().entries.range(range).map(|(_, held)| held.entry.clone().into()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
@@ -154,7 +155,7 @@ impl RaftLogReader<Types> for LogStore {
             bytes += held.bytes.max(1);
             first || bytes <= READ_BYTES
         });
-        Ok(fits.map(|(_, held)| held.entry.clone()).collect())
+        Ok(fits.map(|(_, held)| held.entry.clone().into()).collect())
     }
 }
 
@@ -196,7 +197,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut encoded = Vec::new();
         {
             let mut log = self.log.lock();
-            for entry in entries {
+            for entry in entries.into_iter().map(LogEntry::from) {
                 let bytes = encode(&entry).map_err(io::Error::other)?;
                 let index = entry.log_id.index;
                 log.entries.insert(index, StoredEntry { entry, bytes: bytes.len() });

@@ -4,9 +4,10 @@
 
 use super::contents::DiskWrite;
 use super::writer::StoreWriter;
+use crate::entry::{Membership, RaftMembership};
 use crate::snapshot::{MapSnapshot, RaftSnapshot, SnapshotMeta};
 use crate::state::MapState;
-use crate::types::{LogId, Membership, ProposalResults, RaftEntry, Types};
+use crate::types::{LogId, ProposalResults, RaftEntry, Types};
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotMetaOf;
@@ -77,7 +78,8 @@ impl MapStateMachine {
         match entry.payload {
             EntryPayload::Blank => ProposalResults::default(),
             EntryPayload::Membership(membership) => {
-                self.state.membership = Membership::new(Some(entry.log_id), membership);
+                self.state.membership =
+                    Membership { log_id: Some(entry.log_id), membership: (&membership).into() };
                 ProposalResults::default()
             }
             EntryPayload::Normal(proposals) => {
@@ -91,8 +93,8 @@ impl RaftStateMachine<Types> for MapStateMachine {
     type SnapshotData = MapSnapshot;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
-        Ok((self.state.last_applied, self.state.membership.clone()))
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, RaftMembership)> {
+        Ok((self.state.last_applied, self.state.membership.clone().into()))
     }
 
     /// Replies follow the publication, so that a proposer on this node finds its change in the map.
@@ -129,7 +131,7 @@ impl RaftStateMachine<Types> for MapStateMachine {
         self.state = state;
         // Raft relies on the snapshot's metadata, so that takes precedence.
         self.state.last_applied = meta.last_log_id;
-        self.state.membership = meta.last_membership.clone();
+        self.state.membership = (&meta.last_membership).into();
         self.shown.publish(&self.state);
         Ok(())
     }

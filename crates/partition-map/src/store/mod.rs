@@ -105,8 +105,7 @@ impl Store {
     pub(crate) async fn voters(&self) -> KnownVoters {
         let loaded = self.loaded().await;
         let as_of = loaded.last();
-        let of_snapshot =
-            loaded.snapshot.map(|s| s.meta.last_membership.membership().get_joint_config().clone());
+        let of_snapshot = loaded.snapshot.map(|s| s.meta.last_membership.membership.configs);
         KnownVoters { as_of, configs: self.log.voter_configs().or(of_snapshot).unwrap_or_default() }
     }
 

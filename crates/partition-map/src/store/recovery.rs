@@ -2,8 +2,10 @@
 
 use super::contents::{Log, StoreContents};
 use super::{DiskError, MapStateMachine, PublishedMap, Store};
+use crate::entry::{GroupMembers, Membership};
 use crate::snapshot::{MapSnapshot, SnapshotMeta};
-use crate::types::{LeaderId, LogId, Membership, Vote};
+use crate::types::{LeaderId, LogId, Vote};
+use openraft::EmptyNode;
 use quorate_model::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,8 +29,8 @@ impl Store {
         let last =
             Some(LogId::new(LeaderId { term, node_id: me }, old.last().map_or(0, |id| id.index) + JUMP));
         state.last_applied = last;
-        state.membership =
-            Membership::new(last, openraft::Membership::new_with_defaults(vec![[me].into()], []));
+        let alone = GroupMembers { configs: vec![[me].into()], nodes: [(me, EmptyNode {})].into() };
+        state.membership = Membership { log_id: last, membership: alone };
         let data = Arc::new(state.encode().map_err(|error| DiskError::Content(error.to_string()))?);
         let meta = SnapshotMeta {
             last_log_id: last,

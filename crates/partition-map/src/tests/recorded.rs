@@ -1,10 +1,11 @@
 //! The map's messages, log and snapshots, as released.
 
+use crate::entry::{LogEntry, Membership};
 use crate::format::{current, legacy};
 use crate::snapshot::SnapshotMeta;
 use crate::state::{MapState, Recent};
 use crate::store::{PublishedMap, Store, StoreLocation};
-use crate::types::{LogId, Membership, ProposalResult, RaftEntry, Vote};
+use crate::types::{LogId, ProposalResult, Vote};
 use crate::wire::{AppendReply, MapRequest, MapResponse, RaftRequest, SnapshotReply, VoteReply};
 use quorate_model::access::AccessState;
 use quorate_model::availability::Availability;
@@ -84,7 +85,7 @@ fn recorded_log_and_messages() {
     records!("log-and-messages")
         .postcard::<Command>("command")
         .postcard::<ProposalResult>("result")
-        .postcard::<RaftEntry>("log entry")
+        .postcard::<LogEntry>("log entry")
         .postcard::<Vote>("stored vote")
         .postcard::<LogId>("stored log id")
         .postcard::<SnapshotMeta>("stored snapshot-meta")
