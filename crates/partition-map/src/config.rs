@@ -115,9 +115,10 @@ impl MapConfig {
             enable_elect: false,
             // A leader that restarts would campaign without a poll, and could depose its successor.
             enable_leader_restore: Some(false),
+            // With elections off, this is only openraft's lease. `RaftService::vote` keeps the real one.
             election_timeout_max: self.election_min_ms + LONGEST_QUORUM_WAIT.as_millis() as u64,
             election_timeout_min: self.election_min_ms - 1,
-            // Its followers elect a successor only when it falls silent.
+            // The voters replace a removed leader only after it has fallen silent.
             removed_leader_step_down: openraft::StepDownPolicy::After(0),
             // The deadline of a heartbeat. An append with entries gets a `TransferAllowance` on top.
             heartbeat_interval: self.election_min_ms - 2,

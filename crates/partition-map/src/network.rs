@@ -131,7 +131,9 @@ impl RaftNetworkV2<Types> for RaftLink {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RaftCallError> {
-        let (node, vote, previous) = (NodeId(self.target), rpc.vote.leader_id, rpc.prev_log_id);
+        let node = NodeId(self.target);
+        let vote = rpc.vote.leader_id;
+        let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
         let before = self.acknowledged.of(node);
@@ -178,7 +180,8 @@ impl RaftNetworkV2<Types> for RaftLink {
                 return Err(closed.into());
             }
             let chunk = snapshot.chunk_at(offset, vote);
-            let (end, is_last) = (offset + chunk.data.len(), chunk.done);
+            let end = offset + chunk.data.len();
+            let is_last = chunk.done;
             // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
             let bytes = if is_last { end } else { end - offset } as u64;
             let sending =

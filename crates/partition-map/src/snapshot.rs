@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn repeated_chunks_and_an_abandoned_transfer_leave_no_trace() {
-        let (abandoned, sent) = (snapshot("a", 9 * CHUNK_BYTES), snapshot("b", 2 * CHUNK_BYTES + 7));
+        let abandoned = snapshot("a", 9 * CHUNK_BYTES);
+        let sent = snapshot("b", 2 * CHUNK_BYTES + 7);
         let mut partial = PartialSnapshot::default();
         for (snapshot, number) in [(&abandoned, 0), (&abandoned, 1), (&sent, 0), (&sent, 1), (&sent, 1)] {
             assert!(partial.add(chunk(snapshot, number)).unwrap().is_none());
@@ -125,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_chunk_is_refused_without_those_before_it() {
-        let (sent, other) = (snapshot("a", 3 * CHUNK_BYTES), snapshot("b", 3 * CHUNK_BYTES));
+        let sent = snapshot("a", 3 * CHUNK_BYTES);
+        let other = snapshot("b", 3 * CHUNK_BYTES);
         let mut partial = PartialSnapshot::default();
         partial.add(chunk(&sent, 0)).unwrap();
         assert!(partial.add(chunk(&sent, 2)).is_err());

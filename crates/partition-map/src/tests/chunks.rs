@@ -62,7 +62,8 @@ async fn a_follower_with_an_earlier_vote_gets_every_chunk() {
         contact: Arc::new(LeaderContact::new(watch::channel(Default::default()).1, Instant::now())),
     };
     let snapshot = MapSnapshot { meta: SnapshotMeta::default(), data: Arc::new(vec![7; 1_000_000]) };
-    let (vote, option) = (Vote::new_committed(2, 1), RPCOption::new(Duration::from_secs(1)));
+    let vote = Vote::new_committed(2, 1);
+    let option = RPCOption::new(Duration::from_secs(1));
     let mut link = network.new_client(2, &EmptyNode {}).await;
     let reply = link.full_snapshot(vote, snapshot.clone().into_raft(), std::future::pending(), option).await;
     assert_eq!(reply.unwrap().vote, vote);
