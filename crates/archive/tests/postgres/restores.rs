@@ -64,6 +64,11 @@ pub async fn fail_over(mut scene: Scene) -> Scene {
         let number = branch.facts.segments.number_of_file(file.file_name().to_str().unwrap());
         if number.is_some_and(|number| number << 20 >= fork.0) {
             std::fs::remove_file(file.path()).unwrap();
+        } else if number == Some(fork.0 >> 20) {
+            // With the beginning of that record, it would still wait for the later segment.
+            let mut segment = std::fs::read(file.path()).unwrap();
+            segment[fork.0 as usize % (1 << 20)..].fill(0);
+            std::fs::write(file.path(), segment).unwrap();
         }
     }
     standby.start(Some(primary.home.path()));
