@@ -62,7 +62,7 @@ impl Authority {
 
     /// Clients tell two authorities in one file apart by their names.
     pub fn generate(name: &str) -> Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let mut params = CertificateParams::new(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -110,7 +110,7 @@ impl Authority {
     /// Writes a node's `ca.pem`, `node.pem` and `node.key` (0600) to `dir`, replacing existing files. The
     /// certificate does not expire.
     pub fn issue(&self, node: NodeId, dir: &Path) -> Result<()> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = node_params(node, &[])?.signed_by(&key, &self.issuer)?;
         write(dir, CA_FILE, &self.pem, Secrecy::Public)?;
         write(dir, CERTIFICATE_FILE, &certificate.pem(), Secrecy::Public)?;
@@ -153,11 +153,11 @@ impl NodeKey {
     /// The key in `dir`, or a new one that is not stored yet.
     pub fn load_or_generate(dir: &Path) -> Result<NodeKey> {
         let path = dir.join(KEY_FILE);
-        Ok(NodeKey(if path.exists() { KeyPair::from_pem(&read(&path)?)? } else { KeyPair::generate()? }))
+        Ok(NodeKey(if path.exists() { KeyPair::from_pem(&read(&path)?)? } else { new_key()? }))
     }
 
     pub fn generate() -> Result<NodeKey> {
-        Ok(NodeKey(KeyPair::generate()?))
+        Ok(NodeKey(new_key()?))
     }
 
     pub fn pem(&self) -> String {
@@ -224,6 +224,11 @@ pub fn write(dir: &Path, file: &str, content: &str, secrecy: Secrecy) -> Result<
 
 fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|e| IdentityError::file(path, e))
+}
+
+/// P-256, because rcgen's default, P-384, makes every handshake slower.
+pub(crate) fn new_key() -> std::result::Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 #[cfg(test)]

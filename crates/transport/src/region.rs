@@ -42,7 +42,7 @@ pub struct RegionKey {
 
 impl RegionKey {
     pub fn generate() -> Result<RegionSecret, IdentityError> {
-        Ok(RegionSecret(KeyPair::generate()?.serialize_pem()))
+        Ok(RegionSecret(crate::authority::new_key()?.serialize_pem()))
     }
 
     pub fn load(secret: &RegionSecret) -> Result<RegionKey, IdentityError> {
