@@ -503,6 +503,8 @@ async fn a_local_setting_ends_with_its_transaction_whatever_is_prepared_within()
         assert_eq!(text(&client, "select current_setting('datestyle')").await, "SQL, DMY");
         client.batch_execute("commit").await.unwrap();
         assert_eq!(text(&client, "select current_setting('datestyle')").await, "ISO, MDY");
+        // The driver closes that statement without waiting, which could take a backend after the check below.
+        client.batch_execute("select 1").await.unwrap();
         // A backend that is ended while the client holds it takes the session with it.
         until("its server is free", async || cluster.nodes[0].proxy.pools().0[0].used == 0).await;
         let end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'demo'";
