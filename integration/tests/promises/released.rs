@@ -23,7 +23,7 @@ async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
     let archives = (1..).map(|format| binaries::sources().join(format!("released/format-{format}.tar.xz")));
     let archives: Vec<_> = archives.take_while(|archive| archive.exists()).collect();
     ensure!(!archives.is_empty(), "integration/released has no archive");
-    for archive in size::select(&archives, &archives[archives.len() - 1..]) {
+    for archive in size::select(&archives, &archives[archives.len().saturating_sub(2)..]) {
         let mut command = Command::new(binaries::python()?);
         command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?).arg(archive);
         let output = driver::run(command, "", LIMIT).await?;
