@@ -2,7 +2,7 @@
 
 use crate::report::{DriverReport, TurnPart};
 use crate::{PAUSE, ROWS, STATE, WRITE};
-use sqlx::{Connection, Error, Executor, PgConnection};
+use sqlx::{AssertSqlSafe, Connection, Error, Executor, PgConnection};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub async fn session(
     let who = format!("sqlx{number}");
     let mut connection = PgConnection::connect(&url).await?;
     connection.execute("SET work_mem = '7MB'").await?;
-    connection.execute(format!("SET app.who = '{who}'").as_str()).await?;
+    connection.execute(AssertSqlSafe(format!("SET app.who = '{who}'"))).await?;
     report.seen().begun += 1;
     let mut turn = 0;
     while !stop.exists() {
