@@ -184,10 +184,11 @@ impl RaftNetworkV2<Types> for RaftLink {
             let is_last = chunk.done;
             // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
             let bytes = if is_last { end } else { end - offset } as u64;
+            let can_wait_longer = self.allowance.can_grow();
             let sending =
                 self.replicate(InstallSnapshot(chunk), RPCTypes::InstallSnapshot, bytes, option.hard_ttl());
             let reply = match sending.await {
-                Err(RPCError::Timeout(_)) => continue,
+                Err(RPCError::Timeout(_)) if can_wait_longer => continue,
                 reply => reply?,
             };
             self.check_log(vote.leader_id)?;
@@ -199,7 +200,7 @@ impl RaftNetworkV2<Types> for RaftLink {
                     return Ok(reply);
                 }
                 Ok(_) => offset = end,
-                Err(_) => offset = 0,
+                Err(_) => return Err(unreachable("it has lost the earlier chunks").into()),
             }
         }
     }

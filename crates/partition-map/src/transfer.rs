@@ -26,6 +26,10 @@ impl TransferAllowance {
         backoff.delay_after(self.doublings + 1).saturating_sub(ROUND_TRIP)
     }
 
+    pub(crate) fn can_grow(self) -> bool {
+        self.doublings < MAX_DOUBLINGS
+    }
+
     pub(crate) fn record_timeout(&mut self) {
         self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
     }
