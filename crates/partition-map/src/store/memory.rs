@@ -86,6 +86,11 @@ impl StoreContents {
             }
             DiskWrite::Truncate { from } => drop(self.log.entries.split_off(from)),
             DiskWrite::Purge { up_to } => {
+                let covered = self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
+                assert!(
+                    covered.is_some_and(|id| id.index >= up_to.index),
+                    "a crash now would lose purged entries"
+                );
                 self.log.entries = self.log.entries.split_off(&(up_to.index + 1));
                 self.log.purged = Some(*up_to);
             }

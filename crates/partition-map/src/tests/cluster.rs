@@ -1,12 +1,14 @@
 //! Clusters in one process, over real sockets and real disks.
 
 use super::links::{FilteredPeers, Links};
+use crate::types::{LeaderId, LogId, Vote};
+use crate::wire::{Candidacy, RequestVote};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Command, CommandError, CommandResult, NodeId, ServerOption};
 use quorate_transport::authority::Authority;
-use quorate_transport::{Identity, Peers};
+use quorate_transport::{Identity, PeerNetwork, Peers, TypedCalls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -213,6 +215,10 @@ impl Cluster {
         &self.nodes[&node].map
     }
 
+    pub(super) fn peers(&self, node: NodeId) -> &dyn PeerNetwork {
+        self.nodes[&node].peers.as_ref()
+    }
+
     /// Waits for a leader and returns it.
     pub(super) async fn leader(&self) -> NodeId {
         let leads = |node: &NodeId, map: &MapHandle| {
@@ -318,6 +324,25 @@ async fn a_follower_that_comes_and_goes_does_not_disturb_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_grants_a_vote_only_after_the_lease_of_its_leader() {
+    let [leader, follower, candidate] = [1, 2, 3].map(NodeId);
+    let cluster = super::voters::three_led_by_the_first().await;
+    let lease = MapConfig::new(leader, PathBuf::new(), BTreeSet::new()).lease();
+    let vote = Vote::new(cluster.term(leader) + 1, candidate.0);
+    let last_log_id = Some(LogId::new(LeaderId { term: cluster.term(leader), node_id: leader.0 }, 1_000_000));
+    let begun = tokio::time::Instant::now();
+    cluster.map(leader).propose(server("renews")).await.unwrap();
+    cluster.sees(follower, "renews").await;
+    cluster.links().cut.insert((leader, follower));
+    let request = RequestVote(Candidacy { vote, last_log_id });
+    while !cluster.peers(candidate).ask(follower, request.clone(), LONG).await.unwrap().vote_granted {
+        assert!(begun.elapsed() < LONG / 2, "the lease does not end");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(begun.elapsed() >= lease);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_was_stopped_has_everything_when_it_comes_back() {
     let mut cluster = Cluster::start(3).await;
     let nodes: Vec<NodeId> = cluster.nodes.keys().copied().collect();
@@ -362,7 +387,13 @@ async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
-    let mut cluster = Cluster::start(3).await;
+    // A simulated disk checks that no purge comes before its snapshot.
+    tokio::join!(async { catches_up(Cluster::start(3).await).await }, async {
+        catches_up(Cluster::start_in_memory(3).await).await
+    });
+}
+
+async fn catches_up(mut cluster: Cluster) {
     let leader = cluster.leader().await;
     let follower = *cluster.nodes.keys().find(|n| **n != leader).unwrap();
     cluster.halt(follower).await;

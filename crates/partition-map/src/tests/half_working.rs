@@ -1,12 +1,15 @@
 //! Nodes that fail their verdicts, and slow links.
 
-use super::cluster::{Cluster, server, until};
+use super::cluster::{Cluster, LONG, server, until};
 use super::voters::{registered, three_led_by_the_first, votes};
 use crate::MemoryDisk;
+use crate::types::{MapProposal, ProposalId};
+use crate::wire::{NotServed, Propose};
 use quorate_model::{Command, NodeFault, NodeId, NodeVerdicts, ServerOption};
+use quorate_transport::TypedCalls;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -17,6 +20,14 @@ fn judge(cluster: &Cluster, judges: &[NodeId], node: NodeId, fault: NodeFault) {
     for judge in judges {
         cluster.map(*judge).set_verdicts(verdicts.clone());
     }
+}
+
+/// With the duration of the leader's flushes, in milliseconds.
+async fn led_from_a_paced_disk() -> (Cluster, Arc<AtomicU64>) {
+    let flush_ms = Arc::new(AtomicU64::new(1));
+    let pace = flush_ms.clone();
+    let disk = MemoryDisk::new(move || Duration::from_millis(pace.load(Ordering::Relaxed)));
+    (Cluster::prepare(3).await.in_memory().with_disk(ONE, disk).led_by(ONE).started(3).await, flush_ms)
 }
 
 fn leads(cluster: &Cluster, node: NodeId) -> bool {
@@ -48,10 +59,7 @@ async fn an_end_of_a_cut_pair_yields_to_the_node_that_reaches_both() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_stops_claiming_to_lead() {
-    let flush_ms = Arc::new(AtomicU64::new(1));
-    let pace = flush_ms.clone();
-    let disk = MemoryDisk::new(move || Duration::from_millis(pace.load(Ordering::Relaxed)));
-    let cluster = Cluster::prepare(3).await.in_memory().with_disk(ONE, disk).led_by(ONE).started(3).await;
+    let (cluster, flush_ms) = led_from_a_paced_disk().await;
     cluster.map(TWO).propose(server("before")).await.unwrap();
     flush_ms.store(3_600_000, Ordering::Relaxed);
     let map = cluster.map(ONE).clone();
@@ -106,24 +114,33 @@ async fn a_follower_on_a_slow_link_gets_a_large_entry() {
 /// Heartbeats time out on such links, so the leader's last acknowledgement is always older than its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_commits_over_links_that_are_slower_than_its_lease() {
+    const ROUND_TRIP: Duration = Duration::from_millis(300);
     let cluster = three_led_by_the_first().await;
-    cluster.links().raft_delay = Some(Duration::from_millis(300));
+    cluster.links().raft_delay = Some(ROUND_TRIP);
     for name in ["first", "second", "third"] {
+        let begun = Instant::now();
         cluster.map(ONE).propose(server(name)).await.unwrap();
+        assert!(begun.elapsed() >= ROUND_TRIP, "the links are not slow");
     }
 }
 
+/// The second proposal reaches Raft after a flush, during which the leader has sent no heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_share_the_entries_of_a_leader_with_a_slow_disk() {
-    let flush_ms = Arc::new(AtomicU64::new(1));
-    let pace = flush_ms.clone();
-    let disk = MemoryDisk::new(move || Duration::from_millis(pace.load(Ordering::Relaxed)));
-    let cluster = Cluster::prepare(3).await.in_memory().with_disk(ONE, disk).led_by(ONE).started(3).await;
+async fn a_leader_with_a_slow_disk_refuses_no_proposal() {
+    let (cluster, flush_ms) = led_from_a_paced_disk().await;
+    cluster.map(TWO).propose(server("before")).await.unwrap();
     flush_ms.store(400, Ordering::Relaxed);
-    // One entry for each would take longer than a proposal may.
-    let propose = async |number: u64| {
-        tokio::time::sleep(Duration::from_millis(10 * number)).await;
-        cluster.map(TWO).propose(server(&format!("s{number}"))).await
+    let second = async {
+        let map = cluster.map(ONE);
+        // A busy machine may miss the flush.
+        let is_over = || map.watch().borrow().server_named("first").is_some();
+        until("the flush is slow", || map.flush_wait() > Duration::from_millis(100) || is_over()).await;
+        let id = ProposalId { node: TWO, incarnation: 1, number: 1 };
+        let proposal = Propose(Box::new(MapProposal { id, command: server("second") }));
+        cluster.peers(TWO).ask(ONE, proposal, LONG).await.unwrap()
     };
-    futures::future::try_join_all((0..100).map(propose)).await.unwrap();
+    let (first, second) = tokio::join!(cluster.map(ONE).propose(server("first")), second);
+    first.unwrap();
+    assert!(!matches!(second, Err(NotServed::NotLeader(_))));
+    cluster.sees(TWO, "second").await;
 }
