@@ -64,10 +64,10 @@ impl LocalStream {
     }
 
     /// Moves the stream to the current runtime.
-    pub fn moved(self) -> io::Result<LocalStream> {
-        let LocalStream { readable, stream, .. } = self;
-        drop(readable);
-        LocalStream::listening(stream)
+    pub fn move_here(&mut self) -> io::Result<()> {
+        (self.readable, self.writable) = (None, None);
+        self.readable = Some(listen(&self.stream)?);
+        Ok(())
     }
 
     /// Suppresses wake-ups, even for EOF, until the next read. No data is lost.

@@ -2,7 +2,6 @@
 
 use crate::backend::BackendConnection;
 use crate::gate::Gate;
-use crate::gate::postmaster::PostmasterProbe;
 use crate::pipe::stream::{Stream, StreamSocket};
 use crate::protocol::params::Params;
 use crate::protocol::settings::{SessionSettings, SettingsDiff};
@@ -10,12 +9,14 @@ use crate::protocol::statement_cache::ServerStatements;
 use crate::route::Primary;
 use crate::session_handle::SessionHandle;
 use quorate_model::NodeId;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
+
+/// A server that was released so recently counts as alive without a system call. It can end right after any check anyway.
+const JUST_ANSWERED: Duration = Duration::from_millis(1);
 
 /// What is known of a server besides its stream.
 #[derive(Debug)]
@@ -30,8 +31,6 @@ pub struct IdleState {
     pub settings: SessionSettings,
     /// The server may have further, unknown settings.
     pub is_unclean: bool,
-    /// Its remote gate reports the effects of requests.
-    pub reports: bool,
     /// The client whose `currval` and `lastval` the server holds.
     pub sequences_of: Option<u64>,
     pub statements: ServerStatements,
@@ -54,58 +53,65 @@ impl IdleState {
     }
 }
 
-/// Where a server on this node is.
+/// The gate of a server on this node.
 #[derive(Debug)]
 struct BehindGate {
     gate: Arc<Gate>,
     generation: u64,
-    postmaster: Arc<PostmasterProbe>,
-    socket: PathBuf,
 }
 
 /// Holds no client state other than what [`IdleState`] records.
 #[derive(Debug)]
 pub struct IdleServer {
-    stream: Stream,
+    /// Without a permit.
+    connection: Box<BackendConnection>,
     gate: Option<BehindGate>,
-    /// Connection time.
-    pub since: Instant,
+    released_at: Instant,
     pub state: IdleState,
 }
 
 impl IdleServer {
     /// Takes a server out of a session that has nothing in flight and no transaction open.
-    pub fn new(server: BackendConnection, state: IdleState) -> IdleServer {
-        let BackendConnection { stream, permit, postmaster, socket, since, .. } = server;
-        let gate = permit.zip(postmaster).map(|(permit, postmaster)| {
-            let (gate, generation) = (Arc::clone(permit.gate()), permit.generation());
+    pub fn new(mut connection: Box<BackendConnection>, state: IdleState) -> IdleServer {
+        let gate = connection.permit.take().map(|permit| {
+            let behind = BehindGate { gate: Arc::clone(permit.gate()), generation: permit.generation() };
             permit.release();
-            BehindGate { gate, generation, postmaster, socket }
+            behind
         });
-        IdleServer { stream, gate, since, state }
+        connection.cancelled_commit = Default::default();
+        IdleServer { connection, gate, released_at: Instant::now(), state }
+    }
+
+    /// Connection time.
+    pub fn since(&self) -> Instant {
+        self.connection.since
     }
 
     /// Hands the server to a session if it is alive. Moves its socket to this worker.
-    pub fn take(self, slot: &Arc<SessionHandle>, is_ours: bool) -> Option<(BackendConnection, IdleState)> {
-        let IdleServer { stream, gate, since, state } = self;
-        let stream = match stream.socket {
-            StreamSocket::Unix(stream) if !is_ours => stream.moved().ok()?.into(),
-            other => other.into(),
-        };
-        let stream = silent(stream)?;
-        let mut server = match gate {
-            Some(BehindGate { gate, generation, postmaster, socket }) => {
-                BackendConnection::local(stream, gate.enter_again(slot, generation)?, postmaster, socket)
+    pub fn take(
+        self,
+        slot: &Arc<SessionHandle>,
+        is_ours: bool,
+    ) -> Option<(Box<BackendConnection>, IdleState)> {
+        let IdleServer { mut connection, gate, released_at, state } = self;
+        if let StreamSocket::Unix(socket) = &mut connection.stream.socket {
+            if !is_ours {
+                socket.move_here().ok()?;
             }
-            None => {
-                let mut server = BackendConnection::remote(stream);
-                server.reports = state.reports;
-                server.is_on_secondary = state.is_on_secondary;
-                server
+            // Ask the kernel, because this thread's runtime may not have seen the EOF yet.
+            if released_at.elapsed() >= JUST_ANSWERED && !socket.is_silent() {
+                return None;
             }
-        };
-        server.since = since;
-        Some((server, state))
+        }
+        if has_input(&mut connection.stream) {
+            return None;
+        }
+        if let Some(BehindGate { gate, generation }) = gate {
+            let permit = gate.enter_again(slot, generation)?;
+            connection.is_on_secondary = permit.is_at_secondary();
+            connection.permit = Some(permit);
+        }
+        Some((connection, state))
     }
 
     /// Whether no session could use it. `replicas`: those that serve its pool.
@@ -116,17 +122,10 @@ impl IdleServer {
     }
 }
 
-/// Returns the stream if it has no input. An idle server sends only when it exits or its configuration
-/// changes.
-fn silent(mut stream: Stream) -> Option<Stream> {
-    if let StreamSocket::Unix(stream) = &stream.socket {
-        // Ask the kernel, because this thread's runtime may not have seen the EOF yet.
-        if !stream.is_silent() {
-            return None;
-        }
-    }
+/// An idle server sends only when it exits or its configuration changes.
+fn has_input(stream: &mut Stream) -> bool {
     let mut byte = [0; 1];
-    let mut buffer = ReadBuf::new(&mut byte);
-    let polled = Pin::new(&mut stream).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);
-    polled.is_pending().then_some(stream)
+    Pin::new(stream)
+        .poll_read(&mut Context::from_waker(Waker::noop()), &mut ReadBuf::new(&mut byte))
+        .is_ready()
 }

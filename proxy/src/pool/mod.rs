@@ -267,7 +267,7 @@ impl Pools {
     }
 
     fn is_old(&self, database: DatabaseId, server: &IdleServer) -> bool {
-        server.since.elapsed() >= self.lifetime || self.is_replaced(database, server.since)
+        server.since().elapsed() >= self.lifetime || self.is_replaced(database, server.since())
     }
 
     fn give_back(self: &Arc<Self>, place: &ServerPermit, server: Option<IdleServer>) {

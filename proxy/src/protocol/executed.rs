@@ -244,9 +244,9 @@ pub struct EffectsTracker {
     now: TextAnalysis,
     /// Catalog version and effects of the unnamed statement. Survives a change of backend, as the statement
     /// does.
-    unnamed: Option<(u64, TextAnalysis, bool)>,
+    unnamed: Option<Box<(u64, TextAnalysis, bool)>>,
     /// Combined effects of the statements that exceed the limits for remembering.
-    beyond: TextAnalysis,
+    beyond: Option<Box<TextAnalysis>>,
     /// Texts of SQL PREPARE by name.
     by_sql: BTreeMap<Box<[u8]>, Box<[u8]>>,
     /// Held during DDL or its commit, for `defined_after` more replies.
@@ -285,15 +285,16 @@ impl EffectsTracker {
                 if body.first() == Some(&0) {
                     let number = number_of(catalog);
                     let (reading, unread) = self.read(&body[1..], catalog, prepared);
-                    self.unnamed = Some((number, reading, unread));
+                    **self.unnamed.get_or_insert_default() = (number, reading, unread);
                 } else if !prepared.remembers_last() {
                     let text = c_string(body).map_or(body, |(_, text)| text);
                     let (reading, _) = self.read(text, catalog, prepared);
-                    self.beyond.effects = self.beyond.effects.with(reading.effects);
-                    self.beyond.settings.extend(reading.settings);
-                    self.beyond.placeholders.extend(reading.placeholders);
+                    let beyond = self.beyond.get_or_insert_default();
+                    beyond.effects = beyond.effects.with(reading.effects);
+                    beyond.settings.extend(reading.settings);
+                    beyond.placeholders.extend(reading.placeholders);
                     if !reading.named_by.is_empty() {
-                        self.beyond.effects = self.beyond.effects.with(Effects::ANY_SETTING);
+                        beyond.effects = beyond.effects.with(Effects::ANY_SETTING);
                     }
                 }
                 return None;
@@ -414,7 +415,7 @@ impl EffectsTracker {
         if unread {
             self.reader.presume(&mut self.now, catalog);
         }
-        self.unnamed = Some((number_of(catalog), self.now.clone(), unread));
+        **self.unnamed.get_or_insert_default() = (number_of(catalog), self.now.clone(), unread);
         self.note_definitions(place, catalog, unread);
         Execution { reading: &self.now, unread }
     }
@@ -437,7 +438,7 @@ impl EffectsTracker {
         };
         let unread = if name.is_empty() {
             // The server has no unnamed statement either.
-            let Some((number, reading, unread)) = self.unnamed.clone() else {
+            let Some((number, reading, unread)) = self.unnamed.as_deref().cloned() else {
                 self.now = TextAnalysis::default();
                 return false;
             };
@@ -467,7 +468,7 @@ impl EffectsTracker {
             unread
         } else {
             // The statement is not remembered or does not exist.
-            self.now = self.beyond.clone();
+            self.now = self.beyond.as_deref().cloned().unwrap_or_default();
             false
         };
         if !self.now.named_by.is_empty() {
@@ -520,7 +521,7 @@ impl EffectsTracker {
     }
 
     pub fn on_detach(&mut self) {
-        let (unnamed, beyond) = (self.unnamed.take(), std::mem::take(&mut self.beyond));
+        let (unnamed, beyond) = (self.unnamed.take(), self.beyond.take());
         let reader = Reader { standard_strings: self.reader.standard_strings, ..Reader::default() };
         *self = EffectsTracker { reader, unnamed, beyond, ..EffectsTracker::default() };
     }

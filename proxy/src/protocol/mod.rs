@@ -13,6 +13,7 @@ pub mod failed_block;
 pub(crate) mod greeting;
 pub mod guard;
 pub(crate) mod health_check;
+mod interner;
 pub mod params;
 pub mod prepared;
 pub(crate) mod reading;

@@ -1,8 +1,14 @@
 //! The ParameterStatus values that a client knows. After a change of backend it receives only the
 //! differences.
 
+use super::interner::Interner;
 use crate::codec::reply::parameter_status;
+use std::cell::RefCell;
 use std::sync::Arc;
+
+thread_local! {
+    static INTERNER: RefCell<Interner<Vec<(Bytes, Bytes)>>> = RefCell::default();
+}
 
 /// Copy on write, because most sessions and servers have the same values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +46,10 @@ impl Params {
         self.0.iter().map(|(name, value)| (&**name, &**value))
     }
 
+    pub fn intern(&mut self) {
+        INTERNER.with_borrow_mut(|interner| interner.intern(&mut self.0));
+    }
+
     /// Whether both are the same memory.
     pub fn is(&self, other: &Params) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -68,10 +78,8 @@ impl ClientParams {
                 parameter_status(&mut changes, name, value);
             }
         }
-        if self.current == params {
-            // Share one copy.
-            self.current = params;
-        }
+        // The backend gets this copy when it is released, so the next client with these values has nothing to compare.
+        self.current.intern();
         Some(changes)
     }
 }

@@ -443,7 +443,8 @@ impl SessionState {
     }
 
     /// Records startup settings that were applied by SET.
-    pub fn start_with(&mut self, settings: SessionSettings) {
+    pub fn start_with(&mut self, mut settings: SessionSettings) {
+        settings.intern();
         self.known.settings = settings.clone();
         self.start = settings;
     }

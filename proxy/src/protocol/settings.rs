@@ -1,8 +1,15 @@
 //! Settings of a session, and the style in which PostgreSQL reads literals for it.
 
+use super::interner::Interner;
 use super::params::Params;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+thread_local! {
+    static SETTINGS: RefCell<Interner<BTreeMap<Text, Text>>> = RefCell::default();
+    static STYLES: RefCell<Interner<[Text; STYLE.len()]>> = RefCell::default();
+}
 
 /// A name or a value, in the client's encoding.
 pub type Text = Box<[u8]>;
@@ -35,6 +42,12 @@ pub fn is_custom(name: &[u8]) -> bool {
 impl SessionSettings {
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+
+    pub fn intern(&mut self) {
+        if let Some(all) = &mut self.0 {
+            SETTINGS.with_borrow_mut(|interner| interner.intern(all));
+        }
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
@@ -203,7 +216,9 @@ impl ReadingStyle {
 
     pub fn of(params: &Params) -> ReadingStyle {
         let value = |name: &[u8]| params.get(name).unwrap_or_default().into();
-        ReadingStyle(Some(Arc::new(STYLE.map(value))))
+        let mut values = Arc::new(STYLE.map(value));
+        STYLES.with_borrow_mut(|interner| interner.intern(&mut values));
+        ReadingStyle(Some(values))
     }
 
     /// `standard_conforming_strings`

@@ -38,7 +38,8 @@ impl Relay {
     /// Whether the next message may report a commit that is not known to be on a quorum. A change wakes the
     /// session.
     pub(super) fn waits_for_evidence(&mut self, header: Header) -> bool {
-        let Some(BackendConnection { permit: Some(pass), cancelled_commit: egress, .. }) = &mut self.server
+        let Some(BackendConnection { permit: Some(pass), cancelled_commit: egress, .. }) =
+            self.server.as_deref_mut()
         else {
             return false;
         };

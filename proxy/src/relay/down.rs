@@ -52,7 +52,7 @@ impl Relay {
                 return Step::Event(RelayEvent::Idle);
             }
             if let Some(event) = self.from_server.stop.take() {
-                return Step::Event(event);
+                return Step::Event(*event);
             }
             let Some(server) = &mut self.server else { return step };
             // Lease or confirmation, and the postmaster, are checked after the bytes arrived and before any
@@ -111,8 +111,9 @@ impl Relay {
             let front = match self.down.front(is_read_whole) {
                 Ok(front) => front,
                 Err(_) => {
-                    self.from_server.stop =
-                        Some(RelayEvent::ServerLost("the server sent a malformed message".to_owned()));
+                    self.from_server.stop = Some(Box::new(RelayEvent::ServerLost(
+                        "the server sent a malformed message".to_owned(),
+                    )));
                     return;
                 }
             };
@@ -175,7 +176,7 @@ impl Relay {
                             self.from_server.dropping = true;
                         }
                         MessageAction::Stop(event) => {
-                            self.from_server.stop = Some(event);
+                            self.from_server.stop = Some(Box::new(event));
                             return;
                         }
                     }
@@ -216,7 +217,7 @@ impl Relay {
             MessageAction::Drop => self.down.remove(header.total),
             MessageAction::Replace(other) => self.down.replace(header.total, &other),
             MessageAction::Stop(event) => {
-                self.from_server.stop = Some(event);
+                self.from_server.stop = Some(Box::new(event));
                 return false;
             }
         }

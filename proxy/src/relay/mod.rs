@@ -113,7 +113,7 @@ pub enum RelaySide {
 pub struct Relay {
     role: RelaySide,
     pub client: Stream,
-    pub server: Option<BackendConnection>,
+    pub server: Option<Box<BackendConnection>>,
     client_state: ClientSocketState,
     from_client: ReadSide,
     from_server: ReadSide,
@@ -214,7 +214,8 @@ impl Relay {
         }
     }
 
-    pub fn attach(&mut self, server: BackendConnection) {
+    pub fn attach(&mut self, server: impl Into<Box<BackendConnection>>) {
+        let server = server.into();
         self.sent_up = server.stream.written();
         self.server = Some(server);
         self.down.show_until(u64::MAX);
@@ -233,7 +234,7 @@ impl Relay {
     }
 
     /// Removes the backend and discards unsent input and unprocessed output.
-    pub fn detach(&mut self) -> Option<BackendConnection> {
+    pub fn detach(&mut self) -> Option<Box<BackendConnection>> {
         self.down.discard_unprocessed();
         self.up.discard_unsent();
         self.guard.on_quiet();

@@ -78,7 +78,7 @@ impl Relay {
             self.draining = true;
             self.handle.wake();
         } else if is_overdue && self.tracker.outstanding().0 == 0 {
-            self.from_client.stop = Some(RelayEvent::ServerLost(IS_BEHIND.to_owned()));
+            self.from_client.stop = Some(Box::new(RelayEvent::ServerLost(IS_BEHIND.to_owned())));
             self.handle.wake();
         }
     }

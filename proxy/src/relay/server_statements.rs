@@ -35,7 +35,7 @@ impl Relay {
                 .as_ref()
                 .is_none_or(|state| state.examined != Some(self.up.processed()));
         if stops {
-            self.from_client.stop = Some(RelayEvent::ServerStatement);
+            self.from_client.stop = Some(Box::new(RelayEvent::ServerStatement));
         }
         stops
     }

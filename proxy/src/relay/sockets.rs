@@ -36,7 +36,7 @@ pub(super) struct ReadSide {
     /// The rest of a large message is dropped.
     pub(super) dropping: bool,
     /// Returned once the messages before it are written.
-    pub(super) stop: Option<RelayEvent>,
+    pub(super) stop: Option<Box<RelayEvent>>,
 }
 
 impl ReadSide {

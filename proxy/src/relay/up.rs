@@ -29,7 +29,7 @@ impl Relay {
                 Poll::Pending => return step,
             }
             if let Some(event) = self.from_client.stop.take() {
-                return Step::Event(event);
+                return Step::Event(*event);
             }
             if self.up.has_unprocessed() {
                 if self.health_checks.are_answered && self.stops_for_health_check() {
@@ -318,6 +318,6 @@ impl Relay {
     }
 
     pub(super) fn malformed(&mut self, why: &'static str) {
-        self.from_client.stop = Some(RelayEvent::ClientMalformed(why));
+        self.from_client.stop = Some(Box::new(RelayEvent::ClientMalformed(why)));
     }
 }

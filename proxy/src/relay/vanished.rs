@@ -33,7 +33,7 @@ impl Relay {
         let server = self.detach()?;
         // Cancel requests must still find the backend.
         self.handle.set_backend(backend);
-        Some(Box::new(AbandonedBackend::new(server, cancels)))
+        Some(Box::new(AbandonedBackend::new(*server, cancels)))
     }
 
     /// Returns true if the client is gone. Polled while a request is pending and the client is not read from.

@@ -278,6 +278,7 @@ async fn log_in(
     if is_reading {
         report_as_standby(&mut relay.params.current);
     }
+    relay.params.current.intern();
     for (name, value) in relay.params.current.iter() {
         parameter_status(&mut out, name, value);
     }

@@ -119,7 +119,9 @@ async fn wait_cancelled(slot: &SessionHandle) {
 
 impl ClientSession {
     pub fn new(shared: Arc<ProxyContext>, mut relay: Relay, made: LoginResult) -> Self {
-        let LoginResult { target, parameters, primary, key, entry, permit, member, deferred } = made;
+        let LoginResult { mut target, parameters, primary, key, entry, permit, member, deferred } = made;
+        // Only the password exchange needs it.
+        target.mock_secret = Vec::new();
         relay.set_sleeps_when_idle(shared.map.borrow().sleeps_when_idle(target.database));
         if relay.handle.is_reading() {
             // The session's first backend is on the primary if no secondary was fit, and must return later.
@@ -150,7 +152,7 @@ impl ClientSession {
         loop {
             let event = match self.final_report_deadline {
                 None => self.relay.event().await,
-                Some(until) => timeout_at(until, self.relay.event())
+                Some(until) => Box::pin(timeout_at(until, self.relay.event()))
                     .await
                     .unwrap_or_else(|_| RelayEvent::ServerLost(self.reason_for_silence().to_owned())),
             };
@@ -461,7 +463,7 @@ impl ClientSession {
         for (name, value) in &answer.params {
             params.set(name, value);
         }
-        self.resume_on(server, primary, params, &answer.rest);
+        self.resume_on(Box::new(server), primary, params, &answer.rest);
         // The gate or map may have changed meanwhile.
         self.signal_self()
     }
@@ -492,7 +494,13 @@ impl ClientSession {
     }
 
     /// Attaches a backend and sends the client changed parameters. `rest`: output already read from it.
-    fn resume_on(&mut self, server: BackendConnection, primary: Primary, mut params: Params, rest: &[u8]) {
+    fn resume_on(
+        &mut self,
+        server: Box<BackendConnection>,
+        primary: Primary,
+        mut params: Params,
+        rest: &[u8],
+    ) {
         if self.relay.handle.is_reading() {
             report_as_standby(&mut params);
             self.relay.handle.set_needs_primary(false);

@@ -101,7 +101,7 @@ enum QueueResult {
 
 /// A server of the pool for a session.
 struct Taken {
-    server: BackendConnection,
+    server: Box<BackendConnection>,
     primary: Primary,
     pid: i32,
     secret: u32,
@@ -133,10 +133,10 @@ impl ProxyContext {
         slot: &Arc<SessionHandle>,
         target: &Target,
         primary: Primary,
-    ) -> Option<(BackendConnection, IdleState)> {
+    ) -> Option<(Box<BackendConnection>, IdleState)> {
         let IdleState { primary: at, is_on_secondary, .. } = idle.state;
         let suits = (is_on_secondary || at.is_same_replica_and_term(&primary))
-            && (!slot.is_reading() || self.may_read_at(slot, target, (at, is_on_secondary), idle.since));
+            && (!slot.is_reading() || self.may_read_at(slot, target, (at, is_on_secondary), idle.since()));
         suits.then(|| idle.take(slot, is_ours))?
     }
 
@@ -166,7 +166,7 @@ impl ProxyContext {
                     let Attached { server, primary, answer } =
                         self.attach(slot, target, parameters, until).await?;
                     let state = fresh(primary, server.is_on_secondary, &answer);
-                    (server, state, answer)
+                    (Box::new(server), state, answer)
                 }
             };
             let Some(missing) = state.missing(&wanted.settings) else { continue };
@@ -229,7 +229,6 @@ fn fresh(primary: Primary, is_on_secondary: bool, answer: &ServerGreeting) -> Id
         params: Params::default(),
         settings: SessionSettings::default(),
         is_unclean: false,
-        reports: answer.reports,
         sequences_of: None,
         statements: ServerStatements::default(),
     }
@@ -280,7 +279,7 @@ impl ClientSession {
     }
 
     /// The permit's idle backend, if it needs no restore steps.
-    fn take_idle(&mut self, place: &mut ServerPermit) -> Option<(BackendConnection, IdleState)> {
+    fn take_idle(&mut self, place: &mut ServerPermit) -> Option<(Box<BackendConnection>, IdleState)> {
         let tracker = &self.relay.tracker;
         let settings = tracker.state().settings();
         let suits = |idle: &IdleServer| {
@@ -462,7 +461,6 @@ impl ClientSession {
                 params: self.relay.params.current.clone(),
                 settings: kept.settings_on_server().clone(),
                 is_unclean: kept.is_unclean(),
-                reports: server.reports,
                 sequences_of: kept.sequences.moved.then_some(member.number),
                 statements,
             };

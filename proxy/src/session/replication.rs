@@ -82,7 +82,7 @@ pub async fn serve(shared: &ProxyContext, relay: Relay, login: LoginResult) {
             () = shared.stop.cancelled() => super::stopping(),
         }
     };
-    ConsumerRelay::new(client, server, start).run(interrupted).await;
+    ConsumerRelay::new(client, *server, start).run(interrupted).await;
     // The client may have left before the termination was sent.
     if handle.is_killed() {
         shared.terminate_backend(&handle).await;
