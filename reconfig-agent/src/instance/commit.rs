@@ -36,6 +36,8 @@ const EPOCH: &str = "the epoch row";
 
 /// The `application_name` by which an abandoned barrier's backend is found.
 const WAITER: &str = "quorate_barrier";
+const FLUSHED: &str = "SELECT application_name, flush_lsn FROM pg_stat_replication \
+    WHERE flush_lsn IS NOT NULL AND usename = current_user";
 
 impl Instance {
     /// Changes `synchronous_standby_names` and returns once new sessions use it. Existing sessions and
@@ -57,7 +59,11 @@ impl Instance {
     ) -> Result<Lsn, InstanceError> {
         within(EPOCH, deadline, async {
             self.inner.promotion_is_logged_if_primary().await?;
-            let waiter = Waiter::open(&self.inner, deadline);
+            let waiter = async {
+                let waiter = Waiter::open(&self.inner, deadline).await?;
+                // The standbys are still connecting, so the backend loads the view's catalog entries now instead of after the commit.
+                waiter.session.rows(EPOCH, FLUSHED).await.map(|_| waiter)
+            };
             let row = self.inner.write_epoch_row(epoch, uuid, deadline);
             let (waiter, row) = tokio::join!(waiter, row);
             row?;
@@ -209,8 +215,6 @@ impl Waiter {
         {
             return Err(InstanceError::Unconfirmed { what, detail: warning });
         }
-        const FLUSHED: &str = "SELECT application_name, flush_lsn FROM pg_stat_replication \
-            WHERE flush_lsn IS NOT NULL AND usename = current_user";
         let mut flushed = Vec::new();
         for row in self.session.rows(what, FLUSHED).await? {
             flushed.push((row.text(0).unwrap_or_default().to_owned(), row.lsn(1)?));
