@@ -70,6 +70,11 @@ impl LocalStream {
         Ok(())
     }
 
+    #[deprecated(note = "use `move_here`")]
+    pub fn moved(mut self) -> io::Result<LocalStream> {
+        self.move_here().map(|()| self)
+    }
+
     /// Suppresses wake-ups, even for EOF, until the next read. No data is lost.
     pub fn mute(&mut self) {
         self.readable = None;

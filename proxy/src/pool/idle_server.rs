@@ -13,10 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::time::{Duration, Instant};
-
-/// A server that was released so recently counts as alive without a system call. It can end right after any check anyway.
-const JUST_ANSWERED: Duration = Duration::from_millis(1);
+use tokio::time::Instant;
 
 /// What is known of a server besides its stream.
 #[derive(Debug)]
@@ -66,7 +63,6 @@ pub struct IdleServer {
     /// Without a permit.
     connection: Box<BackendConnection>,
     gate: Option<BehindGate>,
-    released_at: Instant,
     pub state: IdleState,
 }
 
@@ -78,8 +74,9 @@ impl IdleServer {
             permit.release();
             behind
         });
+        debug_assert!(!connection.write_failed && !connection.unflushed && !connection.write_closed);
         connection.cancelled_commit = Default::default();
-        IdleServer { connection, gate, released_at: Instant::now(), state }
+        IdleServer { connection, gate, state }
     }
 
     /// Connection time.
@@ -93,13 +90,13 @@ impl IdleServer {
         slot: &Arc<SessionHandle>,
         is_ours: bool,
     ) -> Option<(Box<BackendConnection>, IdleState)> {
-        let IdleServer { mut connection, gate, released_at, state } = self;
+        let IdleServer { mut connection, gate, state } = self;
         if let StreamSocket::Unix(socket) = &mut connection.stream.socket {
             if !is_ours {
                 socket.move_here().ok()?;
             }
             // Ask the kernel, because this thread's runtime may not have seen the EOF yet.
-            if released_at.elapsed() >= JUST_ANSWERED && !socket.is_silent() {
+            if !socket.is_silent() {
                 return None;
             }
         }
@@ -128,4 +125,38 @@ fn has_input(stream: &mut Stream) -> bool {
     Pin::new(stream)
         .poll_read(&mut Context::from_waker(Waker::noop()), &mut ReadBuf::new(&mut byte))
         .is_ready()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_transport::LocalStream;
+
+    fn state() -> IdleState {
+        IdleState {
+            primary: Primary::new(Default::default(), Default::default(), Default::default()),
+            is_on_secondary: false,
+            pid: 0,
+            secret: 0,
+            params: Params::default(),
+            settings: SessionSettings::default(),
+            is_unclean: false,
+            sequences_of: None,
+            statements: ServerStatements::default(),
+        }
+    }
+
+    /// A backend may end long before its release, while a slow client still reads its last result.
+    #[tokio::test]
+    async fn a_server_that_ended_before_its_release_is_taken_on_no_worker() {
+        for (is_ours, has_ended) in [(true, false), (false, false), (true, true), (false, true)] {
+            let (near, far) = tokio::net::UnixStream::pair().unwrap();
+            let connection = BackendConnection::remote(LocalStream::try_from(near).unwrap().into());
+            if has_ended {
+                rustix::net::shutdown(&far, rustix::net::Shutdown::Both).unwrap();
+            }
+            let taken = IdleServer::new(Box::new(connection), state()).take(&Arc::default(), is_ours);
+            assert_eq!(taken.is_none(), has_ended, "on its own worker: {is_ours}");
+        }
+    }
 }

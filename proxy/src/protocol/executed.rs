@@ -521,7 +521,8 @@ impl EffectsTracker {
     }
 
     pub fn on_detach(&mut self) {
-        let (unnamed, beyond) = (self.unnamed.take(), self.beyond.take());
+        let unnamed = self.unnamed.take();
+        let beyond = self.beyond.take();
         let reader = Reader { standard_strings: self.reader.standard_strings, ..Reader::default() };
         *self = EffectsTracker { reader, unnamed, beyond, ..EffectsTracker::default() };
     }

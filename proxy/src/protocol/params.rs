@@ -78,7 +78,7 @@ impl ClientParams {
                 parameter_status(&mut changes, name, value);
             }
         }
-        // The backend gets this copy when it is released, so the next client with these values has nothing to compare.
+        // The backend gets this copy when it is released, so its next client on this worker has nothing to compare.
         self.current.intern();
         Some(changes)
     }
