@@ -11,7 +11,7 @@ pub struct Interner<T>(Box<[Weak<T>]>);
 
 impl<T> Default for Interner<T> {
     fn default() -> Self {
-        Interner(vec![Weak::new(); SLOTS].into())
+        Interner(std::iter::repeat_with(Weak::new).take(SLOTS).collect())
     }
 }
 
