@@ -132,6 +132,10 @@ pub fn timeline_of_file(name: &str) -> Option<Timeline> {
     u32::from_str_radix(&stem[..8], 16).ok().map(Timeline)
 }
 
+pub fn is_segment_name(name: &str) -> bool {
+    name.len() == 24 && timeline_of_file(name).is_some()
+}
+
 pub fn history_name(timeline: Timeline) -> String {
     format!("{:08X}.history", timeline.0)
 }

@@ -157,6 +157,7 @@ fn wal_has_its_own_directory_through_a_move_a_rewind_and_a_rebuild() {
         paused.undo()?;
         let back = replica_there().await?;
         ensure!(back.replica == moved.replica, "it was copied again: {back:?}");
+        ensure!(std::fs::read_dir(&disk)?.count() == 1, "the rewind has left its links to the WAL");
 
         nemesis::lose_disk(&back)?;
         wait::until("a new replica", HEAL_LIMIT, async || {

@@ -134,7 +134,8 @@ impl Paths {
         self.sockets.with_extension("check")
     }
 
-    /// Holds the socket at which an archive is the upstream. Its path is as long as the tunnel's.
+    /// Holds the socket at which the daemon is the upstream of a restore or a rewind. Its path is as long as the
+    /// tunnel's.
     pub fn archive_sockets(&self) -> PathBuf {
         let mut path = self.tunnel.to_string_lossy().into_owned();
         path.pop();

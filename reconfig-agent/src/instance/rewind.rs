@@ -8,6 +8,7 @@
 //!   primary failed soon after promotion. The single-user recovery writes a new one.
 //! * An interrupted run corrupts the directory. The marker `rewinding` exists from before the first change
 //!   until the instance runs again ([`Instance::unusable_reason`]).
+//! * It copies all of the source's WAL, so that is hidden from it ([`super::rewind_source`]).
 //! * It overwrites configuration and signal files, so they are regenerated.
 //! * It succeeds without doing anything if it sees no divergence. That counts as a failure here.
 
@@ -15,6 +16,7 @@ use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::{START_DEADLINE, StartRole};
 use super::position::timeline_of;
+use super::rewind_wal::RewindFork;
 use super::session::{SqlPurpose, SqlSession, within};
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use crate::tunnel::REWIND_USER;
@@ -92,7 +94,15 @@ impl Instance {
             })
             .await?;
         self.inner.recover_single_user().await?;
-        let disk = self.inner.run_rewind(source_dir, disk).await?;
+        let paths = self.inner.paths.clone();
+        lock.blocking(WHAT, move || paths.keep_wal()).await?;
+        let (disk, fork) = self.inner.run_rewind(source_dir, disk).await?;
+        let paths = self.inner.paths.clone();
+        lock.blocking(WHAT, move || {
+            files::remove_tree(&paths.archive_sockets())?;
+            paths.restore_wal(fork)
+        })
+        .await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Standby).await?;
@@ -160,13 +170,18 @@ impl Inner {
         tool::run("postgres --single", command, START_DEADLINE, |_| ()).await
     }
 
-    async fn run_rewind(&self, source_dir: &Path, disk: FileSystem) -> Result<FileSystem, InstanceError> {
+    async fn run_rewind(
+        self: &Arc<Self>,
+        source_dir: &Path,
+        disk: FileSystem,
+    ) -> Result<(FileSystem, RewindFork), InstanceError> {
         const NOTHING_DONE: &str = "no rewind required";
+        let filtered = self.filtered_source().await?;
         // The primary's end of the tunnel chooses the database.
         let source = format!(
             "host={} port=5432 user={REWIND_USER} dbname=postgres \
              application_name={APPLICATION} sslmode=disable gssencmode=disable",
-            conninfo_value(&source_dir.to_string_lossy()),
+            conninfo_value(&filtered.sockets.to_string_lossy()),
         );
         let mut command = spawn::command(&self.pg.bin("pg_rewind"), &self.user, Signal::KILL);
         command.arg("-D").arg(&self.paths.data).arg(format!("--source-server={source}"));
@@ -174,12 +189,23 @@ impl Inner {
         command.args(["--no-ensure-shutdown", "--no-sync", "--progress"]);
         let mut said = String::new();
         let keep_start = |text: &str| said.push_str(if said.len() < 4096 { text } else { "" });
-        let disk = self.copy("pg_rewind", command, disk, keep_start).await?;
+        let relay = async {
+            let end = filtered.relay(source_dir).await;
+            tracing::debug!(replica = %self.replica, ?end, "the connection of pg_rewind has ended");
+            // pg_rewind's exit status tells whether that was too early.
+            std::future::pending().await
+        };
+        let disk = tokio::select! {
+            copied = self.copy("pg_rewind", command, disk, keep_start) => copied?,
+            never = relay => never,
+        };
         if said.contains(NOTHING_DONE) {
             return Err(InstanceError::NotRewound(NOTHING_DONE.to_owned()));
         }
+        let fork = RewindFork::parse(&said)
+            .ok_or_else(|| InstanceError::NotRewound("pg_rewind did not name the fork".to_owned()))?;
         tracing::info!(database = %self.database, replica = %self.replica, "rewound");
-        Ok(disk)
+        Ok((disk, fork))
     }
 }
 

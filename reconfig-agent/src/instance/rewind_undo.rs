@@ -50,6 +50,7 @@ impl Paths {
 
     /// The restore may be repeated after a crash at any step. Blocking.
     fn restore_original(&self, user: &OsUser) -> Result<(), InstanceError> {
+        files::remove_tree(&self.kept_wal())?;
         let kept = self.original().join("data");
         if is_present(&kept)? {
             orphan::clear(self)?;

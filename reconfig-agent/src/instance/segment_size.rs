@@ -7,10 +7,9 @@ use std::path::Path;
 /// The segment size of `pg_wal`. Blocking.
 pub fn segments(pg_wal: &Path) -> Result<Segments, InstanceError> {
     let entries = super::no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
-    let is_segment = |name: &str| name.len() == 24 && wal::timeline_of_file(name).is_some();
     entries
         .flatten()
-        .filter(|entry| entry.file_name().to_str().is_some_and(is_segment))
+        .filter(|entry| entry.file_name().to_str().is_some_and(wal::is_segment_name))
         .find_map(|entry| Segments::of(entry.metadata().ok()?.len()))
         .ok_or_else(|| InstanceError::Protocol {
             what: "reading the WAL",

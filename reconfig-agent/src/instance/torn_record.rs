@@ -63,8 +63,8 @@ impl Inner {
     }
 }
 
-/// Blocking. If interrupted, it leaves WAL that ends or is torn at the same position.
-fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
+/// Removes all WAL after `end`. If interrupted, it leaves WAL that ends or is torn at the same position. Blocking.
+pub(super) fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
     let log = segments(pg_wal)?;
     let entries = no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     for path in entries.flatten().map(|entry| pg_wal.join(entry.file_name())) {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const WHAT: &str = "moving the WAL";
+const KEPT_EXTENSION: &str = "kept";
 
 impl Paths {
     fn wal_link(&self) -> PathBuf {
@@ -34,6 +35,12 @@ impl Paths {
         }
     }
 
+    /// Holds hard links to the segments during a rewind, and so is on their file system.
+    pub(super) fn kept_wal(&self) -> PathBuf {
+        let home = self.wal_link().read_link().ok().filter(|_| !self.has_wal_inside());
+        home.unwrap_or_else(|| self.root.join("pg_wal")).with_added_extension(KEPT_EXTENSION)
+    }
+
     /// Makes an empty directory on the disk for WAL, if the node has one. Blocking.
     pub(super) fn make_wal_home(&self, user: &OsUser) -> Result<Option<&Path>, InstanceError> {
         let Some(home) = &self.wal_home else { return Ok(None) };
@@ -49,6 +56,7 @@ impl Paths {
     /// Blocking.
     pub(super) fn remove_wal_home(&self) -> Result<(), InstanceError> {
         let Ok(home) = self.wal_link().read_link() else { return Ok(()) };
+        files::remove_tree(&home.with_added_extension(KEPT_EXTENSION))?;
         files::remove_tree(&home)?;
         files::remove(&self.wal_link())
     }

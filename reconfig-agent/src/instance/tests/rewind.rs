@@ -71,8 +71,8 @@ impl Parted {
         self.former.position().await.unwrap()
     }
 
-    /// Rewinds and checks that both instances have the same data.
-    async fn rewind(&self) {
+    /// Rewinds and checks that both instances have the same data. Returns how many bytes the primary has sent.
+    async fn rewind(&self) -> u64 {
         let relay = Relay::open(&self.former, &self.primary);
         timed("rewind", self.former.rewind(&self.former.paths().tunnel)).await.unwrap();
         assert!(self.former.unusable_reason().is_some(), "not to be trusted before it has answered");
@@ -87,9 +87,11 @@ impl Parted {
             value(&app, "SELECT to_regclass('lost') IS NULL AND to_regclass('kept') IS NOT NULL").await,
             "t"
         );
+        let received = u64::MAX - relay.budget.load(Ordering::SeqCst);
         relay.cut();
         let end = self.former.position().await.unwrap();
         assert_eq!(relate(&self.lineage, &end), Relation::Prefix);
+        received
     }
 }
 
@@ -134,6 +136,38 @@ async fn a_divergent_copy_is_rewound_and_follows() {
     parted.former.forget_rewind().await.unwrap();
     assert!(!parted.former.was_rewound());
     assert_eq!(parted.former.promote().await.unwrap().timeline, Timeline(3));
+}
+
+/// The divergent WAL begins within a segment, or with one.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wal_before_the_fork_is_neither_copied_nor_streamed() {
+    const WAL_BYTES: u64 = 32 << 20;
+    for switches_segment in [false, true] {
+        let world = World::new();
+        let former = world.primary(1).await;
+        let app = connect(&former, "app").await;
+        app.batch_execute("CREATE TABLE t AS SELECT n, 'xxxx' AS filler FROM generate_series(1, 20000) n")
+            .await
+            .unwrap();
+        let (primary, relay) = world.standby(2, &former).await;
+        let write = format!("SELECT pg_logical_emit_message(true, 'filler', repeat('x', {WAL_BYTES}))");
+        app.batch_execute(&write).await.unwrap();
+        if switches_segment {
+            app.batch_execute("SELECT pg_switch_wal()").await.unwrap();
+        }
+        caught_up(&primary, &former).await;
+        relay.cut();
+        app.batch_execute("UPDATE t SET filler = 'lost' WHERE n <= 5000; CREATE TABLE lost ()")
+            .await
+            .unwrap();
+        let fork = primary.promote().await.unwrap().lsn;
+        let parted = Parted::promoted(world, former, primary, fork).await;
+        parted.floor().await;
+        parted.primary.prepare_source().await.unwrap();
+        let received = parted.rewind().await;
+        assert!(received < WAL_BYTES / 2, "{received} bytes");
+        assert!(!parted.former.paths().kept_wal().exists());
+    }
 }
 
 /// The process of an instance that writes its checkpoints.
