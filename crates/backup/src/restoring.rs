@@ -8,10 +8,11 @@ use quorate_archive::names::BaseId;
 use quorate_archive::planner::{RestoreTarget, plan};
 use quorate_archive::restore::{Restore, RestoreProgress};
 use quorate_archive::store::ArchiveStore;
+use quorate_archive::store::address::{StoreAddress, StoreKind};
 use quorate_clock::unix_ms;
 use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, RequestedJobKind, RestoreSpec};
 use quorate_model::disk::Size;
-use quorate_model::{BackupCommand, Command, DatabaseId, Lsn, ReplicaId};
+use quorate_model::{BackupCommand, Command, CopyProgress, DatabaseId, Lsn, ReplicaId};
 use quorate_reconfig_agent::agent::Restorer;
 use quorate_reconfig_agent::instance::ArchivedCopy;
 use quorate_tasks::{NextRun, Task, TaskResult, spawn_once_on};
@@ -56,6 +57,7 @@ struct CopyState {
     store: OnceLock<Arc<ArchiveStore>>,
     restore: OnceLock<Restore>,
     progress: Arc<Mutex<String>>,
+    bytes: Mutex<CopyProgress>,
     outcome: Mutex<CopyOutcome>,
 }
 
@@ -86,6 +88,16 @@ impl Restorer for NodeRestorer {
             runtime: self.0.urgent.clone(),
             _telling: Some(AbortOnDropHandle::new(telling)),
         })
+    }
+
+    /// An object store may be far away and charge for each download, so only the primary's node reads one.
+    fn copy_for_secondary(&self, order: &RestoreSpec) -> Option<Arc<dyn ArchivedCopy>> {
+        let StoreKind::Directory(_) = order.source.address.parse::<StoreAddress>().ok()?.kind else {
+            return None;
+        };
+        let RestoreSpec { source, branch, end, .. } = order.clone();
+        let state = CopyState::new(self.0.clone(), source, branch, Some(end), Arc::default());
+        Some(Arc::new(StoredCopy { state, runtime: self.0.urgent.clone(), _telling: None }))
     }
 }
 
@@ -150,6 +162,10 @@ impl ArchivedCopy for StoredCopy {
         let state = self.state.clone();
         self.apart(async move { state.feed(listener).await }).await
     }
+
+    fn progress(&self) -> CopyProgress {
+        *self.state.bytes.lock()
+    }
 }
 
 impl CopyState {
@@ -160,8 +176,8 @@ impl CopyState {
         end: Option<Lsn>,
         progress: Arc<Mutex<String>>,
     ) -> Arc<CopyState> {
-        let (store, restore, outcome) = Default::default();
-        Arc::new(CopyState { node, place, branch, end, store, restore, progress, outcome })
+        let (store, restore, bytes, outcome) = Default::default();
+        Arc::new(CopyState { node, place, branch, end, store, restore, progress, bytes, outcome })
     }
 
     /// A proof tells of the damage that a restore has met, and has a new base backup taken.
@@ -208,12 +224,15 @@ impl CopyState {
         let prepared = self.prepare().await?;
         let restore = self.restore.get_or_init(|| prepared);
         let (planned, (bytes, _)) = (restore.plan().base, restore.base_bytes().await?);
-        self.check_room(bytes + restore.end.since(restore.plan().log.start))?;
+        let with_wal = bytes + restore.end.since(restore.plan().log.start);
+        self.check_room(with_wal)?;
+        self.bytes.lock().total_bytes = with_wal;
         let progress = watch::Sender::<RestoreProgress>::default();
         let mut seen = progress.subscribe();
         let tell = async {
             while seen.changed().await.is_ok() {
                 let RestoreProgress { total_bytes, written_bytes } = *seen.borrow_and_update();
+                self.bytes.lock().done_bytes = written_bytes;
                 self.say(format!(
                     "fetching the base backup: {} of {}",
                     Size(written_bytes),
@@ -234,11 +253,13 @@ impl CopyState {
         let (restore, base) = self.restore.get().zip(self.outcome.lock().base).ok_or_else(stuck)?;
         let (mut replayed, began, total) =
             (restore.replayed.subscribe(), Instant::now(), restore.end.since(base.start));
+        let base_bytes = self.outcome.lock().bytes;
         let follow = async {
             let mut reached = base.start;
             while reached < restore.end {
                 // Replay makes the data grow.
                 self.check_room(1)?;
+                self.bytes.lock().done_bytes = base_bytes + reached.since(base.start);
                 self.say(format!(
                     "replaying the WAL: {} of {}",
                     Size(reached.since(base.start)),

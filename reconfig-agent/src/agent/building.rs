@@ -4,6 +4,7 @@ use super::Agent;
 use super::fencing::route;
 use super::heavy_work::listed_step;
 use super::host::HostError;
+use super::parallel_restore::has_copy_rate;
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
 use super::source_failures::{CopySourceError, SourceFailures};
@@ -17,7 +18,7 @@ use quorate_model::damage::Damage;
 use quorate_model::imports::XID_EPOCH;
 use quorate_model::settings::COPY_RATE;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
-use quorate_model::{Database, DatabaseId, Feature, PartitionMap, ReplicaId, RunState, SettingOwner};
+use quorate_model::{Database, DatabaseId, Feature, PartitionMap, ReplicaId, RunState};
 use quorate_tasks::WorkKind;
 use quorate_transport::TypedCalls;
 use std::sync::Arc;
@@ -29,10 +30,14 @@ use tokio::time::Instant;
 const MAX_FAILED_STARTS: u32 = 5;
 const ORIGIN_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Finds the data for the first primary of a restored database.
+/// Finds the data for the replicas of a restored database.
 pub trait Restorer: Send + Sync + 'static {
     fn copy_for(&self, database: DatabaseId, primary: ReplicaId, order: RestoreSpec)
     -> Arc<dyn ArchivedCopy>;
+    /// `None` if the secondaries are to copy the primary instead.
+    fn copy_for_secondary(&self, _order: &RestoreSpec) -> Option<Arc<dyn ArchivedCopy>> {
+        None
+    }
 }
 
 impl Agent {
@@ -134,10 +139,15 @@ impl Agent {
         }
         let _changing = replica.changing.lock().await;
         replica.set_run(RunState::Building);
+        // The start must not wait for a second place.
+        replica.state().was_started = true;
         self.0.changed.notify_one();
         // A seeder takes its place when the other region is ready.
         if database.is_following() {
             return self.recording_progress(replica, Box::pin(self.fill_and_start(replica, database))).await;
+        }
+        if let Some(database) = Box::pin(self.restore_secondary(replica)).await {
+            return self.recording_progress(replica, Box::pin(self.start_copy(replica, &database))).await;
         }
         let Some((_place, database)) = self.wait_for_place(replica, work_needs::to_build).await else {
             return Ok(ReconcileResult::Continue);
@@ -150,8 +160,6 @@ impl Agent {
         replica: &Arc<LocalReplica>,
         database: &Database,
     ) -> Result<ReconcileResult, HostError> {
-        // The start must not wait for a second place.
-        replica.state().was_started = true;
         let creating = database.is_creating();
         if creating && database.current.primary == replica.id {
             return self.bootstrap(replica, database).await;
@@ -169,8 +177,7 @@ impl Agent {
         let is_restore = creating && map.backups.restores.contains_key(&database.id);
         let is_empty = creating && !is_restore && map.database_value(database.id, &TEMPLATE).is_none();
         // The default spares a primary's clients. Those of a restore are waiting for this copy.
-        let is_urgent =
-            is_restore && map.setting(SettingOwner::Database(database), &COPY_RATE).source.is_none();
+        let is_urgent = is_restore && !has_copy_rate(&map, database);
         let rate = map.limit_setting(database, &COPY_RATE).filter(|_| !is_empty && !is_urgent);
         let seed = async {
             if database.is_following() {
@@ -187,6 +194,15 @@ impl Agent {
             Some(Err(error)) => return self.handle_failed_copy(replica, database, error).await,
             None => return Ok(ReconcileResult::Continue),
         }
+        self.start_copy(replica, database).await
+    }
+
+    /// Starts a standby whose data has just been completed from the primary that `database` names.
+    async fn start_copy(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
         // It goes on receiving WAL while it replays that of the backup. Under another primary it starts without.
         let mut start = std::pin::pin!(self.start_while_wanted(replica));
         let started = match self.with_primary(replica, database, false, &mut start).await {
@@ -201,8 +217,9 @@ impl Agent {
         replica.failed_starts.store(0, Ordering::Relaxed);
         let mut state = replica.state();
         state.started();
-        if state.promise() <= route.epoch {
-            state.validated = Some(route.epoch);
+        let term = database.epoch.term();
+        if state.promise() <= term {
+            state.validated = Some(term);
         }
         drop(state);
         replica.wake.notify_one();

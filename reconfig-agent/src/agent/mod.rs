@@ -18,6 +18,7 @@ pub mod host;
 mod idleness;
 mod lease;
 mod orders;
+mod parallel_restore;
 mod postgres_host;
 mod progress;
 mod progress_meter;

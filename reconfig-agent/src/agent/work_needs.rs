@@ -61,16 +61,32 @@ pub(super) fn to_build(map: &PartitionMap, database: &Database, replica: Replica
     WorkNeed::Place(if restores_quorum(database, replica) { WorkKind::QuorumCopy } else { WorkKind::Rebuild })
 }
 
+/// A secondary takes no place before its primary has one, or it would only wait with a running PostgreSQL.
+pub(super) fn to_restore_secondary(map: &PartitionMap, database: &Database, _: ReplicaId) -> WorkNeed {
+    let operation = database.operation.and_then(|id| map.operations.get(&id));
+    match operation.filter(|_| database.is_creating()).map(|operation| &operation.step) {
+        Some(OperationStep::Recorded) => WorkNeed::Primary,
+        Some(OperationStep::Restoring(_) | OperationStep::Copying { .. }) => {
+            WorkNeed::Place(WorkKind::Restore)
+        }
+        _ => WorkNeed::Nothing,
+    }
+}
+
+/// Whether a database that is being created has a primary to copy or follow.
+pub(super) fn has_first_primary(map: &PartitionMap, database: &Database) -> bool {
+    let operation = database.operation.and_then(|id| map.operations.get(&id));
+    operation.is_none_or(|operation| {
+        matches!(operation.step, OperationStep::Copying { .. } | OperationStep::Opening)
+    })
+}
+
 fn to_create(map: &PartitionMap, database: &Database, replica: ReplicaId) -> WorkNeed {
     let is_primary = database.current.primary == replica;
-    let operation = database.operation.and_then(|id| map.operations.get(&id));
-    let has_primary = operation.is_none_or(|operation| {
-        matches!(operation.step, OperationStep::Copying { .. } | OperationStep::Opening)
-    });
     let is_restore = map.backups.restores.contains_key(&database.id);
     let has_template = map.database_value(database.id, &TEMPLATE).is_some();
     match (is_primary, has_template) {
-        (false, _) if !has_primary => WorkNeed::Primary,
+        (false, _) if !has_first_primary(map, database) => WorkNeed::Primary,
         _ if is_restore => WorkNeed::Place(WorkKind::Restore),
         (_, true) => WorkNeed::Place(WorkKind::Template),
         (true, false) => WorkNeed::Place(WorkKind::Creation),

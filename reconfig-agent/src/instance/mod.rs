@@ -56,6 +56,7 @@ mod promote;
 mod proof;
 mod readers;
 mod restore;
+mod restored_standby;
 mod rewind;
 mod rewind_source;
 mod rewind_undo;

@@ -8,10 +8,10 @@ use super::files::{self, Durability, blocking};
 use super::paths::SOCKET_NAME;
 use super::server_log::ServerLog;
 use super::session::SqlSession;
-use super::settings::SUPERUSER;
+use super::settings::{OVERRIDES_FILE, SUPERUSER};
 use super::{Inner, no_links, process, spawn};
-use quorate_model::ClusterSetting;
-use quorate_sql::quote::{conninfo_value, literal};
+use quorate_model::{ClusterSetting, CopyProgress};
+use quorate_sql::quote::{config_value, conninfo_value, literal};
 use rustix::process::{Pid, Signal};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,11 +21,13 @@ use tokio::process::Child;
 
 const WHAT: &str = "restoring";
 /// How long PostgreSQL may do nothing during the promotion and the checkpoint of the stop.
-const IDLE_LIMIT: Duration = Duration::from_secs(1_800);
+pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(1_800);
 const POLL: Duration = Duration::from_millis(10);
 const BUFFERS_MIB: u32 = 256;
 /// Replay needs a place for each transaction that was prepared at one time.
 const PREPARED_TRANSACTIONS: u32 = 1_024;
+/// Secondaries that replay the archive too go on from the segment of the promotion, so its checkpoint must keep that.
+const KEPT_WAL_MIB: u32 = 64;
 const LOG_BYTES: u64 = 64 << 10;
 
 /// One point of an archive. Its errors are final, in words for an operator.
@@ -35,6 +37,10 @@ pub trait ArchivedCopy: Send + Sync + 'static {
     async fn lay_out(&self, data: &Path) -> Result<(), String>;
     /// Is the standby's primary, until that has replayed the last record.
     async fn feed(&self, listener: UnixListener) -> Result<(), String>;
+    /// Counts the base backup's files and the WAL.
+    fn progress(&self) -> CopyProgress {
+        CopyProgress::default()
+    }
 }
 
 #[derive(Clone)]
@@ -45,11 +51,11 @@ pub struct RestoreSource {
 }
 
 /// Ends a standby that is given up.
-struct ReplayingServer(Child, Arc<ServerLog>);
+pub(super) struct ReplayingServer(Child, Arc<ServerLog>);
 
 impl ReplayingServer {
     /// Has no effect once the child is reaped.
-    fn signal(&self, signal: Signal) {
+    pub(super) fn signal(&self, signal: Signal) {
         if let Some(pid) = process_of(self.0.id()) {
             let _ = rustix::process::kill_process(pid, signal);
         }
@@ -80,6 +86,16 @@ impl Inner {
         copy: &dyn ArchivedCopy,
         niceness: Option<i32>,
     ) -> Result<(), InstanceError> {
+        let mut server = self.replay_to_end(copy, niceness).await?;
+        self.while_working(WHAT, IDLE_LIMIT, self.end_replay(&mut server)).await
+    }
+
+    /// Fills a wiped directory. Returns its standby, which has replayed the last record and has no upstream any more.
+    pub(super) async fn replay_to_end(
+        self: &Arc<Self>,
+        copy: &dyn ArchivedCopy,
+        niceness: Option<i32>,
+    ) -> Result<ReplayingServer, InstanceError> {
         let (inner, sockets) = (self.clone(), self.paths.archive_sockets());
         // Both stay the daemon's until they are filled, because the instance's user could plant links.
         blocking(WHAT, move || {
@@ -98,38 +114,39 @@ impl Inner {
             inner.user.own(&inner.paths.archive_sockets())?;
             inner.paths.take_over(&inner.user)?;
             inner.pg.select()?;
-            inner.write_settings()
+            inner.write_settings()?;
+            inner.write_replay_overrides()
         })
         .await?;
-        let mut server = self.start_replay(&sockets).await?;
+        let mut server = self.start_replay().await?;
         set_niceness(server.0.id(), niceness);
         tokio::select! {
             fed = copy.feed(listener) => fed.map_err(InstanceError::NotRestored)?,
-            _ = server.0.wait() => return Err(self.replay_failure(&server).await),
+            error = self.until_replay_fails(&mut server) => return Err(error),
         }
-        self.while_working(WHAT, IDLE_LIMIT, self.end_replay(&mut server)).await?;
-        blocking(WHAT, move || files::remove_tree(&sockets)).await
+        blocking(WHAT, move || files::remove_tree(&sockets)).await?;
+        Ok(server)
     }
 
-    async fn start_replay(&self, sockets: &Path) -> Result<ReplayingServer, InstanceError> {
+    /// Unlike options on the command line, these end with the next [`Inner::write_settings`] and a reload. Blocking.
+    fn write_replay_overrides(&self) -> Result<(), InstanceError> {
+        let host = conninfo_value(&self.paths.archive_sockets().to_string_lossy());
+        let upstream = format!("host={host} port=5432 user={SUPERUSER} sslmode=disable gssencmode=disable");
+        let text =
+            format!("primary_conninfo = {}\nprimary_slot_name = ''\nfsync = off\n", config_value(&upstream));
+        files::replace(&self.paths.data.join(OVERRIDES_FILE), &text, Durability::Volatile, Some(&self.user))
+    }
+
+    async fn start_replay(&self) -> Result<ReplayingServer, InstanceError> {
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::QUIT);
-        let (host, capacity) = (conninfo_value(&sockets.to_string_lossy()), self.requested_capacity());
-        let prepared = capacity[ClusterSetting::PreparedTransactions].max(PREPARED_TRANSACTIONS);
+        let prepared =
+            self.requested_capacity()[ClusterSetting::PreparedTransactions].max(PREPARED_TRANSACTIONS);
         let settings = [
-            format!(
-                "primary_conninfo=host={host} port=5432 user={SUPERUSER} sslmode=disable gssencmode=disable"
-            ),
             format!("shared_buffers={}MB", self.limits.shared_buffers_mib.max(BUFFERS_MIB)),
             format!("max_prepared_transactions={prepared}"),
+            format!("wal_keep_size={KEPT_WAL_MIB}MB"),
         ];
-        let fixed = [
-            "hot_standby=off",
-            "fsync=off",
-            "autovacuum=off",
-            "primary_slot_name=",
-            "wal_keep_size=0",
-            "max_logical_replication_workers=0",
-        ];
+        let fixed = ["hot_standby=off", "autovacuum=off", "max_logical_replication_workers=0"];
         command.arg("-D").arg(&self.paths.data);
         for setting in settings.iter().map(String::as_str).chain(fixed) {
             command.args(["-c", setting]);
@@ -155,11 +172,20 @@ impl Inner {
                 return Err(self.replay_failure(server).await);
             }
         }
+        self.stop_replay(server).await
+    }
+
+    pub(super) async fn stop_replay(&self, server: &mut ReplayingServer) -> Result<(), InstanceError> {
         server.signal(Signal::INT);
         match server.0.wait().await {
             Ok(status) if status.success() => Ok(()),
             _ => Err(self.replay_failure(server).await),
         }
+    }
+
+    pub(super) async fn until_replay_fails(&self, server: &mut ReplayingServer) -> InstanceError {
+        let _ = server.0.wait().await;
+        self.replay_failure(server).await
     }
 
     async fn replay_failure(&self, server: &ReplayingServer) -> InstanceError {

@@ -21,6 +21,8 @@ pub const SUPERUSER: &str = "quorate";
 pub const STATEMENT_STATISTICS: &str = "pg_stat_statements";
 /// In PGDATA, beside postgresql.conf, which only includes it.
 const DAEMON_FILE: &str = "quorate.conf";
+/// The file of ALTER SYSTEM, which PostgreSQL reads last.
+pub const OVERRIDES_FILE: &str = "postgresql.auto.conf";
 
 /// The settings that follow a database's objective.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +63,7 @@ impl InstanceSettings<'_> {
     pub fn write_all(&self, user: &OsUser) -> Result<(), InstanceError> {
         let data = &self.paths.data;
         self.put(user, &data.join("postgresql.conf"), &main_file())?;
-        self.put(user, &data.join("postgresql.auto.conf"), "")?;
+        self.put(user, &data.join(OVERRIDES_FILE), "")?;
         self.write_daemon_file(user)
     }
 

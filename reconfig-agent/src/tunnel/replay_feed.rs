@@ -21,6 +21,10 @@ impl ReplayFeed {
         }
     }
 
+    pub fn replayed(&self) -> Lsn {
+        Lsn(self.replayed.load(Ordering::SeqCst))
+    }
+
     pub fn is_watched(&self) -> bool {
         self.is_watched.load(Ordering::SeqCst)
     }
@@ -29,9 +33,7 @@ impl ReplayFeed {
     pub fn watch(&self) -> watch::Receiver<Lsn> {
         let mut sender = self.sender.lock();
         self.is_watched.store(true, Ordering::SeqCst);
-        sender
-            .get_or_insert_with(|| watch::Sender::new(Lsn(self.replayed.load(Ordering::SeqCst))))
-            .subscribe()
+        sender.get_or_insert_with(|| watch::Sender::new(self.replayed())).subscribe()
     }
 
     pub fn close(&self) {

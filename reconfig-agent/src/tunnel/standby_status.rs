@@ -167,6 +167,11 @@ impl StandbyStatus {
         }
     }
 
+    /// The replay position that the standby has last reported. `None` while it does not stream.
+    pub(crate) fn replayed(&self) -> Option<Lsn> {
+        self.streamer.lock().as_ref().map(|(_, feed)| feed.replayed())
+    }
+
     /// See [`crate::agent::host::StandbyTunnel::watch_replay`].
     pub(crate) fn watch_replay(&self, term: Epoch) -> Option<watch::Receiver<Lsn>> {
         let streamer = self.streamer.lock();

@@ -1,16 +1,16 @@
 //! The kinds of restore, from the demo's own directory, and what may happen while one runs.
 
 use super::s3::StoreFault;
-use super::{Scene, below, check_marks, steps};
+use super::{MARKS, Scene, below, check_marks, marks_up_to, steps};
 use anyhow::{Context, ensure};
-use quorate_integration::admin::AdminRow;
+use quorate_integration::admin::{AdminRow, ReplicaRow};
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::regions::has;
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, failpoints, nemesis, wait,
-    with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, failpoints, nemesis, process,
+    wait, with_cluster,
 };
 
 #[test]
@@ -21,6 +21,7 @@ fn a_time_a_name_and_a_position_are_reached_after_a_failover() {
         steps! {
             a_secondary_archives_without_archive_command(&scene);
             a_time_on_each_side_of_a_failover(cluster, &scene);
+            the_secondaries_read_the_directory_too(cluster, &scene);
             a_name_and_a_position(&scene);
             in_place_and_undone(&scene);
         }
@@ -88,6 +89,7 @@ fn restore_in_every_way(repeats_quick_steps: bool) {
         steps! {
             a_secondary_archives_without_archive_command(&scene);
             the_directory_is_not_mounted(cluster, &scene);
+            a_secondary_whose_replay_fails_copies_the_primary(cluster, &scene);
         }
         if repeats_quick_steps {
             steps! {
@@ -124,6 +126,53 @@ async fn a_time_on_each_side_of_a_failover(cluster: &Cluster, scene: &Scene) -> 
     scene.wait_archived(last).await?;
     scene.check_at(before).await?;
     scene.check_at(after).await
+}
+
+/// How a replica got its data. `None` while that is incomplete.
+fn origin_of(replica: &ReplicaRow) -> Option<String> {
+    let marker = std::fs::read_to_string(replica.data_directory.with_file_name("complete")).ok()?;
+    Some(marker.split_once(" by PostgreSQL")?.0.to_owned())
+}
+
+/// The source has failed over, so a secondary that kept its epoch would outrank the restored primary.
+async fn the_secondaries_read_the_directory_too(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    let mark = scene.mark().await?;
+    let copy = scene.copy("").await?;
+    let name = format!("copies.{}", copy.database);
+    let view = cluster.wait_healthy(&name, 3, HEAL_LIMIT).await?;
+    for replica in view.secondaries() {
+        ensure!(origin_of(replica).as_deref() == Some("restore"), "{:?}: {replica:?}", origin_of(replica));
+    }
+    // A scan of a standby's WAL begins at this checkpoint, which must not be the source's.
+    copies::agree(&view, "SELECT timeline_id::text FROM pg_control_checkpoint()").await?;
+    ensure!(copies::agree(&view, MARKS).await? == marks_up_to(mark.1));
+    copy.session().await?.run(&format!("INSERT INTO marks VALUES ({})", mark.1 + 1)).await?;
+    nemesis::kill_postmaster(view.primary()?)?;
+    cluster.wait_failover(&name, &view.primary()?.node, HEAL_LIMIT).await?;
+    check_marks(&copy, mark.1 + 1).await?;
+    scene.drop_copy(&copy).await
+}
+
+async fn a_secondary_whose_replay_fails_copies_the_primary(
+    cluster: &Cluster,
+    scene: &Scene,
+) -> anyhow::Result<()> {
+    let mark = scene.mark().await?;
+    let statement = "RESTORE DATABASE demo.app TO copies.mixed";
+    let operation = operations::begin(cluster.nodes(), statement, "mixed").await?;
+    let (victim, standby) = wait::until("a secondary replays", OPERATION_LIMIT, async || {
+        let view = scene.admin.database("copies.mixed").await?;
+        let running = |replica: &ReplicaRow| (replica.clone(), process::of_instance(&replica.data_directory));
+        Ok(view.secondaries().map(running).find(|(_, processes)| !processes.is_empty()).ok_or(()))
+    })
+    .await?;
+    process::kill(&standby)?;
+    ensure!(origin_of(&victim).is_none(), "the secondary was complete before it was killed");
+    scene.admin.wait_operation(&operation, OPERATION_LIMIT).await?;
+    ensure!(origin_of(&victim).as_deref() == Some("base backup"), "{:?}", origin_of(&victim));
+    let view = cluster.wait_healthy("copies.mixed", 3, HEAL_LIMIT).await?;
+    ensure!(copies::agree(&view, MARKS).await? == marks_up_to(mark.1));
+    scene.operate("DROP DATABASE copies.mixed PURGE").await
 }
 
 async fn the_directory_is_not_mounted(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
