@@ -32,6 +32,9 @@ pub struct LargeArgs {
     flush_ms: u64,
     #[arg(long, value_delimiter = ',', default_value = "fast,slow,patroni")]
     setups: Vec<BenchSetup>,
+    /// Only these events.
+    #[arg(long, value_delimiter = ',')]
+    events: Vec<BenchEvent>,
     /// Overwrites this file with the tables, the date and the hardware.
     #[arg(long)]
     document: Option<PathBuf>,
@@ -96,7 +99,8 @@ async fn measure(
     cluster.begin(args).await?;
     let updates = RandomUpdates::begin(cluster.ports(None), args.scale, args.rows);
     let mut peak_kib = 0;
-    for &event in BenchEvent::value_variants().iter().filter(|event| setup.has(**event)) {
+    let events = if args.events.is_empty() { BenchEvent::value_variants() } else { &args.events };
+    for &event in events.iter().filter(|event| setup.has(**event)) {
         let (primary, copies_before) = (cluster.wait_healthy().await?, cluster.full_copies()?);
         // Clients of a machine that is away would measure their own connections.
         let ports = cluster.ports((event == BenchEvent::Reboot).then_some(primary.as_str()));
