@@ -71,6 +71,11 @@ impl<'a> WalRecord<'a> {
         self.manager == RM_XLOG && self.info == 0x40
     }
 
+    /// At a shutdown, or online.
+    pub fn is_checkpoint(&self) -> bool {
+        self.manager == RM_XLOG && matches!(self.info, 0x00 | 0x10)
+    }
+
     /// Images of whole pages that were written without the buffer cache, as by `VACUUM FULL`.
     pub fn is_new_page(&self) -> bool {
         self.manager == RM_XLOG && self.info == 0xB0

@@ -5,7 +5,8 @@
 //! * It refuses a target that was not shut down cleanly. The target is recovered in single-user mode, which
 //!   requires removing `standby.signal`.
 //! * Before PostgreSQL 16 it also takes the target's timeline from the last checkpoint, which is stale if a
-//!   primary failed soon after promotion. The single-user recovery writes a new one.
+//!   primary failed soon after promotion. The single-user recovery writes a new one. That recovery repeats all replay
+//!   since the last checkpoint, so it is left out if [`Inner::is_recovered_standby`].
 //! * An interrupted run corrupts the directory. The marker `rewinding` exists from before the first change
 //!   until the instance runs again ([`Instance::unusable_reason`]).
 //! * It copies all of the source's WAL, so that is hidden from it ([`super::rewind_source`]).
@@ -18,11 +19,11 @@ use super::lifecycle::{START_DEADLINE, StartRole};
 use super::position::timeline_of;
 use super::rewind_wal::RewindFork;
 use super::session::{SqlPurpose, SqlSession, within};
-use super::{Inner, Instance, StopMode, process, spawn, tool};
+use super::{Inner, Instance, StopMode, process, spawn, tool, wal_scan};
 use crate::tunnel::REWIND_USER;
-use quorate_model::Timeline;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::tenants::maintenance_database;
+use quorate_model::{Lsn, Timeline};
 use quorate_sql::quote::conninfo_value;
 use quorate_tasks::waiting;
 use rustix::process::Signal;
@@ -157,7 +158,7 @@ impl Inner {
     /// Brings a data directory that was not shut down as a primary to the end of its WAL, and ends that with a checkpoint.
     async fn recover_single_user(self: &Arc<Self>) -> Result<(), InstanceError> {
         let control = self.paths.data.join("global/pg_control");
-        if blocking(WHAT, move || is_shut_down(&control)).await? {
+        if blocking(WHAT, move || is_shut_down(&control)).await? || self.is_recovered_standby().await? {
             return Ok(());
         }
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::KILL);
@@ -168,6 +169,26 @@ impl Inner {
             .arg(&self.paths.data)
             .arg(maintenance_database(&self.paths.sockets));
         tool::run("postgres --single", command, START_DEADLINE, |_| ()).await
+    }
+
+    /// Whether a standby was shut down in order, and its control file tells pg_rewind all that it relies on:
+    ///
+    /// * the end of the WAL, up to which it looks for changed pages;
+    /// * the timeline;
+    /// * the last checkpoint in the WAL, before which it takes all pages for flushed. A standby can skip a restartpoint.
+    pub(super) async fn is_recovered_standby(&self) -> Result<bool, InstanceError> {
+        let control = self.control_data().await?;
+        let is_stopped_standby = control.get::<String>("Database cluster state")? == "shut down in recovery";
+        let is_consistent = control.get::<Lsn>("Backup start location")? == Lsn(0);
+        let timeline = Timeline(control.get("Latest checkpoint's TimeLineID")?);
+        if !is_stopped_standby || !is_consistent || self.timeline_in_files().await? != (timeline, false) {
+            return Ok(false);
+        }
+        let checkpoint = control.get("Latest checkpoint location")?;
+        let replayed = control.get("Minimum recovery ending location")?;
+        let pg_wal = self.paths.wal();
+        let scan = blocking(WHAT, move || wal_scan::end_after_last_checkpoint(pg_wal, checkpoint, timeline));
+        Ok(waiting("a scan of the WAL", scan).await? == Some((replayed, timeline)))
     }
 
     async fn run_rewind(

@@ -20,7 +20,7 @@ const DATA_ROW: u8 = b'D';
 /// pg_rewind lists a file with its path, its size, whether it is a directory, and the target of a link. Its other
 /// results have fewer columns.
 const LISTING_COLUMNS: u16 = 4;
-/// Above the length of a segment's row in the listing.
+/// No row that lists a segment is longer.
 const LISTED_SEGMENT_BYTES: usize = 128;
 const BUFFER_BYTES: usize = 256 << 10;
 

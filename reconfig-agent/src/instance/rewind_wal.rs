@@ -50,8 +50,8 @@ impl Paths {
         link().map_err(InstanceError::file("making hard links to the segments in", &pg_wal))
     }
 
-    /// Leaves `pg_wal` as that of a standby that has received the WAL up to the fork, and no more. Replay would
-    /// otherwise go on into the divergent records, until the source's timeline has arrived. The caller flushes it.
+    /// Leaves `pg_wal` as that of a standby that has received the WAL up to the fork, and no more. Without a file of
+    /// the new timeline, PostgreSQL reads the old one's, and would replay its divergent records. The caller flushes it.
     pub(super) fn restore_wal(&self, fork: RewindFork) -> Result<(), InstanceError> {
         let (pg_wal, kept) = (self.wal(), self.kept_wal());
         let log = segments(&kept)?;

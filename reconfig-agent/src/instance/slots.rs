@@ -2,7 +2,7 @@
 //!
 //! Every instance has one for each replica, itself included. Those that nobody streams from trail the last checkpoint that
 //! another replica has too. After a failover, pg_rewind needs the former primary's WAL from there on, and the rewound
-//! replica needs the new primary's.
+//! replica needs the new primary's from the fork on.
 
 use super::error::InstanceError;
 use super::session::within;

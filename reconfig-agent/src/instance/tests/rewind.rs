@@ -1,6 +1,7 @@
 //! A copy whose WAL left the history becomes a copy of the primary again, or is never used again.
 
 use super::fixture::*;
+use crate::instance::wal_scan::end_after_last_checkpoint;
 use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use quorate_model::position::{Relation, fork, relate};
 use quorate_model::{Epoch, HistoryEntry, Lsn, Position, Timeline};
@@ -136,6 +137,46 @@ async fn a_divergent_copy_is_rewound_and_follows() {
     parted.former.forget_rewind().await.unwrap();
     assert!(!parted.former.was_rewound());
     assert_eq!(parted.former.promote().await.unwrap().timeline, Timeline(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_standby_whose_control_file_is_current_needs_no_second_recovery() {
+    let parted = Parted::new().await;
+    let former = &parted.former;
+    let control = former.paths().data.join("global/pg_control");
+    let stop_in_order = async || former.stop(StopMode::Fast, WAIT).await.unwrap();
+    parted.floor().await;
+    stop(former).await;
+    assert!(!former.inner.is_recovered_standby().await.unwrap(), "it has crashed");
+    parted.floor().await;
+    stop_in_order().await;
+    assert!(former.inner.is_recovered_standby().await.unwrap());
+
+    let primary = &parted.primary;
+    primary.prepare_source().await.unwrap();
+    parted.rewind().await;
+    stop_in_order().await;
+    let outdated = std::fs::read(&control).unwrap();
+    let _relay = Relay::open(former, primary);
+    connect(primary, "app").await.batch_execute("CREATE TABLE later ()").await.unwrap();
+    former.start().await.unwrap();
+    caught_up(former, primary).await;
+    stop_in_order().await;
+    std::fs::write(&control, outdated).unwrap();
+    assert!(!former.inner.is_recovered_standby().await.unwrap(), "WAL follows what it has replayed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_notices_a_later_checkpoint() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    primary.checkpoint().await.unwrap();
+    let control = primary.inner.control_data().await.unwrap();
+    let checkpoint = control.get("Latest checkpoint location").unwrap();
+    let scan = || end_after_last_checkpoint(primary.paths().wal(), checkpoint, Timeline(1)).unwrap();
+    assert!(scan().is_some_and(|(end, _)| end > checkpoint));
+    primary.checkpoint().await.unwrap();
+    assert_eq!(scan(), None);
 }
 
 /// The divergent WAL begins within a segment, or with one.

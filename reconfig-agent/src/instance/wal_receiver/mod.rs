@@ -99,7 +99,7 @@ impl Inner {
         let receiving = self.backlog.receiving.clone().lock_owned().await;
         let (paths, is_starting) = (self.paths.clone(), self.is_starting());
         let (timeline, end) = match is_starting {
-            // pg_rewind may have left gaps, which only the walreceiver finds.
+            // The WAL of a rewound replica may have gaps, which only the walreceiver finds.
             true if paths.rewinding.exists() => return Err(InstanceError::Inconsistent),
             true => blocking(WHAT, move || last_segment(&paths.wal())).await?,
             false if self.without_sql.is_active() => return Err(InstanceError::NotRunning),

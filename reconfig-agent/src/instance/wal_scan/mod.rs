@@ -104,6 +104,21 @@ impl BacklogScan {
     }
 }
 
+/// Where the WAL ends, and on which timeline. `None` unless the record at `checkpoint` is its last checkpoint.
+pub fn end_after_last_checkpoint(
+    pg_wal: PathBuf,
+    checkpoint: Lsn,
+    timeline: Timeline,
+) -> Result<Option<(Lsn, Timeline)>, InstanceError> {
+    let mut reader = WalReader::new(pg_wal, checkpoint, timeline)?;
+    let mut checkpoints = 0;
+    reader.read_to_end(|record, _| {
+        checkpoints += u64::from(record.is_checkpoint());
+        Ok(())
+    })?;
+    Ok((checkpoints == 1).then(|| reader.end()))
+}
+
 /// Ids in the WAL have 32 bits and wrap around.
 fn pass_xid(next_xid: &mut i64, record: &WalRecord<'_>) {
     let ahead = record.xid.wrapping_sub(*next_xid as u32) as i32;
