@@ -27,6 +27,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long a restore waits for a store that fails. A proof can be made another time.
 const STORE_PATIENCE: Duration = Duration::from_secs(600);
+/// A secondary can copy the primary instead, so it waits only this long for a read.
+const SECONDARY_CALL_LIMIT: Duration = Duration::from_secs(30);
 /// A standby that replays nothing for this long is stuck.
 const STALL_LIMIT: Duration = Duration::from_secs(1_800);
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -48,8 +50,16 @@ pub struct CopyOutcome {
     pub is_inconclusive: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyPurpose {
+    Primary,
+    Secondary,
+    Proof,
+}
+
 struct CopyState {
     node: Arc<BackupNode>,
+    purpose: CopyPurpose,
     place: ArchivePlace,
     branch: String,
     /// `None` for a proof, which goes as far as the log does.
@@ -75,7 +85,14 @@ impl Restorer for NodeRestorer {
         order: RestoreSpec,
     ) -> Arc<dyn ArchivedCopy> {
         let progress = Arc::new(Mutex::new("reading the archive".to_owned()));
-        let state = CopyState::new(self.0.clone(), order.source, order.branch, Some(order.end), progress);
+        let state = CopyState::new(
+            self.0.clone(),
+            CopyPurpose::Primary,
+            order.source,
+            order.branch,
+            Some(order.end),
+            progress,
+        );
         let telling = Task::new("backup.report_restore")
             .subject(database)
             .every(TELL_EVERY)
@@ -96,7 +113,8 @@ impl Restorer for NodeRestorer {
             return None;
         };
         let RestoreSpec { source, branch, end, .. } = order.clone();
-        let state = CopyState::new(self.0.clone(), source, branch, Some(end), Arc::default());
+        let state =
+            CopyState::new(self.0.clone(), CopyPurpose::Secondary, source, branch, Some(end), Arc::default());
         Some(Arc::new(StoredCopy { state, runtime: self.0.urgent.clone(), _telling: None }))
     }
 }
@@ -124,7 +142,8 @@ impl StoredCopy {
         progress: Arc<Mutex<String>>,
     ) -> StoredCopy {
         let runtime = node.patient.clone();
-        StoredCopy { state: CopyState::new(node, place, branch, None, progress), runtime, _telling: None }
+        let state = CopyState::new(node, CopyPurpose::Proof, place, branch, None, progress);
+        StoredCopy { state, runtime, _telling: None }
     }
 
     pub fn outcome(&self) -> CopyOutcome {
@@ -141,7 +160,7 @@ impl StoredCopy {
         let is_damaged = result
             .as_ref()
             .map_or_else(ArchiveError::is_unreadable, |()| self.outcome().passed_over.is_some());
-        if is_damaged && self.state.end.is_some() {
+        if is_damaged && self.state.purpose == CopyPurpose::Primary {
             self.state.ask_for_proof().await;
         }
         result.map_err(|error| {
@@ -171,13 +190,14 @@ impl ArchivedCopy for StoredCopy {
 impl CopyState {
     fn new(
         node: Arc<BackupNode>,
+        purpose: CopyPurpose,
         place: ArchivePlace,
         branch: String,
         end: Option<Lsn>,
         progress: Arc<Mutex<String>>,
     ) -> Arc<CopyState> {
         let (store, restore, bytes, outcome) = Default::default();
-        Arc::new(CopyState { node, place, branch, end, store, restore, progress, bytes, outcome })
+        Arc::new(CopyState { node, purpose, place, branch, end, store, restore, progress, bytes, outcome })
     }
 
     /// A proof tells of the damage that a restore has met, and has a new base backup taken.
@@ -196,8 +216,12 @@ impl CopyState {
     }
 
     async fn prepare(&self) -> ArchiveResult<Restore> {
-        let patience = self.end.map_or(Duration::ZERO, |_| STORE_PATIENCE);
-        let store = Arc::new(self.node.new_store(&self.place.address)?.marked().with_patience(patience));
+        let store = self.node.new_store(&self.place.address)?.marked();
+        let store = Arc::new(match self.purpose {
+            CopyPurpose::Primary => store.with_patience(STORE_PATIENCE),
+            CopyPurpose::Secondary => store.with_call_limit(SECONDARY_CALL_LIMIT),
+            CopyPurpose::Proof => store,
+        });
         let archive = Archive::new(self.store.get_or_init(|| store).clone(), self.place.folder.clone());
         let branch = archive.open(&self.branch, self.node.keys_of(&self.place)?).await?;
         let catalogue =

@@ -37,6 +37,7 @@ impl Agent {
         };
         let restored = restored.unwrap_or_else(|error| {
             tracing::warn!(database = %replica.database, replica = %replica.id, %error, "the secondary could not be restored from the archive, and will copy the primary");
+            replica.state().has_failed_restore = true;
             None
         });
         if restored.is_none() {
@@ -46,6 +47,9 @@ impl Agent {
     }
 
     fn archive_for_secondary(&self, replica: &LocalReplica) -> Option<Arc<dyn ArchivedCopy>> {
+        if replica.state().has_failed_restore {
+            return None;
+        }
         let map = self.map();
         let database = creating(&map, replica).filter(|database| database.current.primary != replica.id)?;
         // Only a copy of the primary keeps to a rate.

@@ -69,6 +69,8 @@ pub struct LocalState {
     /// When `repairs` last observed the running instance.
     pub observed_at: Option<tokio::time::Instant>,
     pub source_failures: SourceFailures,
+    /// A restore's secondary could not use the archive, and copies the primary from now on.
+    pub has_failed_restore: bool,
     pub undone_rewinds: u32,
     pub rewind_wait: Option<RewindWait>,
     /// No election clears this, because the coordinator may already be setting the replica aside.
@@ -203,6 +205,7 @@ impl LocalReplica {
             repairs: RepairHistory::default(),
             observed_at: None,
             source_failures: SourceFailures::default(),
+            has_failed_restore: false,
             undone_rewinds: 0,
             rewind_wait: None,
             has_given_up_source: false,

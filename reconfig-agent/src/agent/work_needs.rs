@@ -61,7 +61,8 @@ pub(super) fn to_build(map: &PartitionMap, database: &Database, replica: Replica
     WorkNeed::Place(if restores_quorum(database, replica) { WorkKind::QuorumCopy } else { WorkKind::Rebuild })
 }
 
-/// A secondary takes no place before its primary has one, or it would only wait with a running PostgreSQL.
+/// A secondary that began before its primary would only wait, with a running PostgreSQL. The step `Restoring` shows that
+/// the primary has left the queue.
 pub(super) fn to_restore_secondary(map: &PartitionMap, database: &Database, _: ReplicaId) -> WorkNeed {
     let operation = database.operation.and_then(|id| map.operations.get(&id));
     match operation.filter(|_| database.is_creating()).map(|operation| &operation.step) {

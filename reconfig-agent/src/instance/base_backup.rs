@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const SEED_DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A copy is flushed as it grows. One flush at its end would stall the disk, and every commit on it.
-const FLUSH_BYTES: u64 = 64 << 20;
+pub(super) const FLUSH_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SeedOptions {

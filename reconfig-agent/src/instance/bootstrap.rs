@@ -1,7 +1,7 @@
 //! Creates a database's first replica.
 //!
 //! All commits here are local. That is safe because no client can connect yet, and the other replicas are
-//! copied from the result.
+//! ready only when they have the result.
 
 use super::base_backup::SEED_DEADLINE;
 use super::error::InstanceError;

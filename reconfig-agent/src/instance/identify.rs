@@ -1,5 +1,6 @@
 //! Runs `IDENTIFY_SYSTEM`, which has the timeline of the last replayed record. SQL offers only that of the last
-//! restartpoint, which may be too old, or of the requested stream, which may be too new. Unlike SQL, it passes a tunnel.
+//! restartpoint, which may be too old, or of the requested stream, which may be too new. A tunnel also admits this
+//! command, but no SQL.
 //!
 //! The driver has no replication mode, so the few messages are sent directly.
 

@@ -1,10 +1,12 @@
 //! Makes a data directory from an archive: a base backup, replayed by a standby whose upstream is the archive.
 //!
 //! That standby is not the instance's postmaster. It takes no sessions, so it needs none of its former primaries'
-//! settings, and the agent never sees the source's epoch. It flushes nothing, because the directory is not complete.
+//! settings, and the agent never sees the source's epoch. It replays without fsync, because the directory is not
+//! complete.
 
+use super::base_backup::FLUSH_BYTES;
 use super::error::InstanceError;
-use super::files::{self, Durability, blocking};
+use super::files::{self, Durability, FileSystem, blocking};
 use super::paths::SOCKET_NAME;
 use super::server_log::ServerLog;
 use super::session::SqlSession;
@@ -23,10 +25,11 @@ const WHAT: &str = "restoring";
 /// How long PostgreSQL may do nothing during the promotion and the checkpoint of the stop.
 pub(super) const IDLE_LIMIT: Duration = Duration::from_secs(1_800);
 const POLL: Duration = Duration::from_millis(10);
+const FLUSH_POLL: Duration = Duration::from_millis(200);
 const BUFFERS_MIB: u32 = 256;
 /// Replay needs a place for each transaction that was prepared at one time.
 const PREPARED_TRANSACTIONS: u32 = 1_024;
-/// Secondaries that replay the archive too go on from the segment of the promotion, so its checkpoint must keep that.
+/// Secondaries begin to stream in the segment of the promotion, so the primary's shutdown checkpoint must not remove it.
 const KEPT_WAL_MIB: u32 = 64;
 const LOG_BYTES: u64 = 64 << 10;
 
@@ -123,9 +126,22 @@ impl Inner {
         tokio::select! {
             fed = copy.feed(listener) => fed.map_err(InstanceError::NotRestored)?,
             error = self.until_replay_fails(&mut server) => return Err(error),
+            Err(error) = self.flush_during_replay(copy) => return Err(error),
         }
         blocking(WHAT, move || files::remove_tree(&sockets)).await?;
         Ok(server)
+    }
+
+    /// One flush at the end would stall the disks of all replicas at once, and every commit on them.
+    async fn flush_during_replay(&self, copy: &dyn ArchivedCopy) -> Result<!, InstanceError> {
+        loop {
+            let due = copy.progress().done_bytes + FLUSH_BYTES;
+            while copy.progress().done_bytes < due {
+                tokio::time::sleep(FLUSH_POLL).await;
+            }
+            let data = self.paths.data.clone();
+            blocking(WHAT, move || FileSystem::open(&data)?.sync()).await?;
+        }
     }
 
     /// Unlike options on the command line, these end with the next [`Inner::write_settings`] and a reload. Blocking.

@@ -11,15 +11,16 @@ use super::polling::pause_poll;
 use super::restore::{ArchivedCopy, IDLE_LIMIT, ReplayingServer};
 use super::session::within;
 use super::{Inner, Instance, identify};
-use quorate_model::CopyProgress;
+use quorate_model::{CopyProgress, Lsn};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
 
 const WHAT: &str = "catching up with the restored primary";
-/// The primary has written only a few records since its promotion.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(120);
+/// How long the primary may give no answer, or replay may stand still.
+const STALL_LIMIT: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(5);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,7 +44,7 @@ impl Instance {
             replayed = self.inner.replay_to_end(copy, None) => replayed?,
             never = self.inner.publish_progress(copy) => never,
         };
-        // From here on it flushes the WAL that it acknowledges, like any standby.
+        // This drops the replay's overrides: fsync is on again, and the upstream is the tunnel.
         let inner = self.inner.clone();
         blocking(WHAT, move || inner.write_settings()).await?;
         server.signal(Signal::HUP);
@@ -57,7 +58,7 @@ impl RestoredStandby {
     pub(crate) async fn catch_up(mut self) -> Result<(), InstanceError> {
         let inner = &self.inner;
         tokio::select! {
-            followed = within(WHAT, CATCH_UP_LIMIT, inner.follow_restored_primary()) => followed?,
+            followed = inner.follow_restored_primary() => followed?,
             error = inner.until_replay_fails(&mut self.server) => return Err(error),
         }
         // The shutdown makes a restartpoint at the primary's checkpoint, so no later scan finds the source's epoch.
@@ -84,16 +85,38 @@ impl Inner {
 
     /// Returns when the standby has replayed all that the primary has now.
     async fn follow_restored_primary(&self) -> Result<(), InstanceError> {
+        let goal = within(WHAT, STALL_LIMIT, self.end_of_primary()).await?;
+        let mut replayed = Lsn(0);
+        while replayed < goal {
+            replayed = within(WHAT, STALL_LIMIT, self.replay_beyond(replayed)).await?;
+            self.note_progress();
+        }
+        Ok(())
+    }
+
+    /// A broken connection is retried, because a failure would discard the whole copy.
+    async fn end_of_primary(&self) -> Result<Lsn, InstanceError> {
+        loop {
+            match identify::flushed_lsn(&self.paths.tunnel).await {
+                Ok(end) => return Ok(end),
+                Err(error) => tracing::debug!(replica = %self.replica, %error, "the primary did not answer"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn replay_beyond(&self, known: Lsn) -> Result<Lsn, InstanceError> {
         let tunnel = self.tunnel.get().ok_or(InstanceError::Lost { what: WHAT })?;
-        let goal = identify::flushed_lsn(&self.paths.tunnel).await?;
         let began = Instant::now();
-        while tunnel.replayed() < Some(goal) {
+        loop {
+            if let Some(replayed) = tunnel.replayed().filter(|replayed| *replayed > known) {
+                return Ok(replayed);
+            }
             if tunnel.is_wal_gone() {
                 let why = "the primary no longer has the WAL of its promotion";
                 return Err(InstanceError::NotRestored(why.to_owned()));
             }
             pause_poll(POLL, began.elapsed()).await;
         }
-        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Listings of any length. Only the wait for each page has a time limit, and callers keep only what they need of it.
 
 use super::address::StoreKind;
-use super::{ArchiveStore, REREAD_PAUSE, failure, in_time};
+use super::{ArchiveStore, REREAD_PAUSE, failure};
 use crate::error::{ArchiveError, ArchiveResult};
 use crate::names::Moment;
 use futures::StreamExt;
@@ -82,13 +82,13 @@ impl ArchiveStore {
         mut visit: impl FnMut(ListedFile) -> ControlFlow<()>,
     ) -> ArchiveResult<()> {
         let ((credentials, client, _), place) =
-            (in_time(folder, self.connect()).await??, self.locate(folder));
+            (self.in_time(folder, self.connect()).await??, self.locate(folder));
         let mut files = match offset {
             Some(offset) => client.list_with_offset(Some(&place), offset),
             None => client.list(Some(&place)),
         };
         let start = format!("{place}/");
-        while let Some(file) = in_time(folder, files.next()).await? {
+        while let Some(file) = self.in_time(folder, files.next()).await? {
             let file = file.map_err(|error| failure(folder, &credentials, error))?;
             let path = file.location.as_ref().strip_prefix(&start).map(str::to_owned);
             position.is_unordered |= position.last.as_ref().is_some_and(|last| *last > file.location);

@@ -70,6 +70,7 @@ pub struct ArchiveStore {
     connection: Mutex<Option<Connection>>,
     /// For how long a read that fails is repeated.
     patience: Duration,
+    call_limit: Duration,
     /// Why the last read is being repeated.
     trouble: Mutex<Option<String>>,
     is_marked: bool,
@@ -90,6 +91,7 @@ impl ArchiveStore {
             environment,
             connection,
             patience,
+            call_limit: CALL_LIMIT,
             trouble,
             is_marked: false,
             reader: None,
@@ -120,6 +122,16 @@ impl ArchiveStore {
     /// For long work that would have to begin again.
     pub fn with_patience(self, patience: Duration) -> ArchiveStore {
         ArchiveStore { patience, ..self }
+    }
+
+    /// For work that has a quicker alternative than waiting for a store that hangs.
+    pub fn with_call_limit(self, call_limit: Duration) -> ArchiveStore {
+        ArchiveStore { call_limit, ..self }
+    }
+
+    async fn in_time<T>(&self, path: &str, work: impl Future<Output = T>) -> ArchiveResult<T> {
+        let silent = |_| ArchiveError::Store { object: path.to_owned(), why: "no answer in time".to_owned() };
+        tokio::time::timeout(self.call_limit, work).await.map_err(silent)
     }
 
     pub fn trouble(&self) -> Option<String> {
@@ -160,7 +172,7 @@ impl ArchiveStore {
             blocking(
                 move || Ok(matches!(place.try_exists(), Ok(false)).then(|| place.display().to_string())),
             );
-        in_time(path, look).await?
+        self.in_time(path, look).await?
     }
 
     /// Reads the credentials each time, so that a renewed file needs no restart.
@@ -209,7 +221,7 @@ impl ArchiveStore {
             let (credentials, client, _) = self.connect().await?;
             work(client, self.locate(path)).await.map_err(|error| failure(path, &credentials, error))
         };
-        in_time(path, called).await?
+        self.in_time(path, called).await?
     }
 
     /// False if another object has that name: an earlier one, that of a put at the same time, or a part of this one.
@@ -319,11 +331,6 @@ impl ArchiveStore {
             .await?;
         self.delete(vec![path]).await.map(|()| found.last_modified)
     }
-}
-
-async fn in_time<T>(path: &str, work: impl Future<Output = T>) -> ArchiveResult<T> {
-    let silent = |_| ArchiveError::Store { object: path.to_owned(), why: "no answer in time".to_owned() };
-    tokio::time::timeout(CALL_LIMIT, work).await.map_err(silent)
 }
 
 fn failure(path: &str, credentials: &StoreCredentials, error: object_store::Error) -> ArchiveError {
