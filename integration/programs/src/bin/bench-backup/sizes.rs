@@ -9,6 +9,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const LONG: Duration = Duration::from_secs(1_800);
+/// Each side's time is the median of so many restores.
+const RESTORES: usize = 3;
 /// All rows of a random hundredth of the pages.
 const CHANGE: &str =
     "UPDATE big SET number = -number WHERE ctid = ANY (ARRAY(SELECT ctid FROM big TABLESAMPLE SYSTEM (1)))";
@@ -71,6 +73,11 @@ async fn timed(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result
     Ok(began.elapsed().as_secs_f64())
 }
 
+fn median(mut seconds: Vec<f64>) -> f64 {
+    seconds.sort_by(f64::total_cmp);
+    seconds[seconds.len() / 2]
+}
+
 pub async fn of_quorate(cluster: &Cluster, megabytes: u64) -> anyhow::Result<Measured> {
     let (admin, port) = (cluster.admin().await?, cluster.nodes()[0].app().with_database("big"));
     admin.rows("ALTER SERVER demo SET archive = 'none'").await?;
@@ -108,11 +115,17 @@ pub async fn of_quorate(cluster: &Cluster, megabytes: u64) -> anyhow::Result<Mea
     let restore_s = admin.rows_within("VERIFY BACKUP demo.big", LONG).await?[0]
         .number("restore_s")?
         .context("its time")?;
-    let writable_s = timed(async {
-        admin.run_operation("RESTORE DATABASE demo.big TO demo.copy", LONG).await?;
-        port.with_database("copy").session().await?.run("INSERT INTO big VALUES (0, '')").await
-    });
-    let writable_s = writable_s.await?;
+    let mut writable = Vec::new();
+    for _ in 0..RESTORES {
+        let restore = timed(async {
+            admin.run_operation("RESTORE DATABASE demo.big TO demo.copy", LONG).await?;
+            port.with_database("copy").session().await?.run("INSERT INTO big VALUES (0, '')").await
+        });
+        writable.push(restore.await?);
+        admin.run_operation("DROP DATABASE demo.copy PURGE", LONG).await?;
+    }
+    eprintln!("restores by Quorate: {writable:.1?} s");
+    let writable_s = median(writable);
     port.session().await?.run(CHANGE).await?;
     settle().await?;
     admin.rows_within("BACKUP DATABASE demo.big", LONG).await?;
@@ -152,26 +165,29 @@ pub async fn of_pgbackrest(megabytes: u64) -> anyhow::Result<Measured> {
     pgbackrest(&["backup", "--type=incr"])?;
     let second_bytes = bases() - first_bytes;
 
-    run(as_account(&binaries::postgres("pg_ctl")?).args(["stop", "-D"]).arg(plain.data("p")))?;
-    run(Command::new("rm").arg("-r").arg(plain.data("p")))?;
-    let restore_s = timed(async {
-        pgbackrest(&[
-            "restore",
-            &format!("--set={}", full.display()),
-            "--type=immediate",
-            "--target-action=promote",
-        ])?;
-        plain.start_instance("p")
-    });
-    let restore_s = restore_s.await?;
-    let began = Instant::now();
-    wait::until("a write", LONG, async || Ok(plain.sql("app", "INSERT INTO big VALUES (0, '')"))).await?;
-    Ok(Measured {
-        bytes,
-        backup_s,
-        restore_s,
-        writable_s: restore_s + began.elapsed().as_secs_f64(),
-        first_bytes,
-        second_bytes,
-    })
+    let (mut answering, mut writable) = (Vec::new(), Vec::new());
+    for _ in 0..RESTORES {
+        run(as_account(&binaries::postgres("pg_ctl")?).args(["stop", "-D"]).arg(plain.data("p")))?;
+        run(Command::new("rm").arg("-r").arg(plain.data("p")))?;
+        let restore = timed(async {
+            let set = format!("--set={}", full.display());
+            // Each restored instance would archive a timeline that the next one follows.
+            pgbackrest(&[
+                "restore",
+                &set,
+                "--type=immediate",
+                "--target-action=promote",
+                "--archive-mode=off",
+            ])?;
+            plain.start_instance("p")
+        });
+        let restore_s = restore.await?;
+        let began = Instant::now();
+        wait::until("a write", LONG, async || Ok(plain.sql("app", "INSERT INTO big VALUES (0, '')"))).await?;
+        answering.push(restore_s);
+        writable.push(restore_s + began.elapsed().as_secs_f64());
+    }
+    eprintln!("restores by pgBackRest: {writable:.1?} s");
+    let (restore_s, writable_s) = (median(answering), median(writable));
+    Ok(Measured { bytes, backup_s, restore_s, writable_s, first_bytes, second_bytes })
 }

@@ -1,4 +1,4 @@
-//! `bench-large` takes a large database under sustained writes through five events, on fast and on slow machines and beside
+//! `bench-large` takes a large database under sustained writes through failures and moves, on fast and on slow machines and beside
 //! Patroni. Slow results do not fail the run. A lost commit, a missing replica or a needless full copy of Quorate does.
 
 mod side;

@@ -3,9 +3,10 @@
 use crate::LargeArgs;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use quorate_integration::admin::DatabaseView;
+use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::patroni::{Patroni, Times};
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, logs, nemesis, wait};
+use quorate_integration::process::{self, OsProcess};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, logs, nemesis, wait};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -35,9 +36,9 @@ impl BenchSetup {
         }
     }
 
-    /// Patroni does not move replicas.
+    /// Patroni does not move replicas, and restarts a killed primary in place.
     pub fn has(self, event: BenchEvent) -> bool {
-        (self, event) != (BenchSetup::Patroni, BenchEvent::Move)
+        self != BenchSetup::Patroni || !matches!(event, BenchEvent::Move | BenchEvent::Rewind)
     }
 }
 
@@ -45,7 +46,10 @@ impl BenchSetup {
 pub enum BenchEvent {
     Nothing,
     Switchover,
+    /// The killed primary needs a rewind only if it happens to have WAL that was not sent.
     Kill,
+    /// The killed primary has such WAL.
+    Rewind,
     Reboot,
     LostDisk,
     Move,
@@ -57,6 +61,7 @@ impl BenchEvent {
             BenchEvent::Nothing => "nothing",
             BenchEvent::Switchover => "switchover",
             BenchEvent::Kill => "kill -9 of the primary",
+            BenchEvent::Rewind => "the same, with WAL that was not sent",
             BenchEvent::Reboot => "reboot of the primary's machine",
             BenchEvent::LostDisk => "a secondary loses its disk",
             BenchEvent::Move => "a secondary is moved",
@@ -201,6 +206,7 @@ async fn quorate(cluster: &mut Cluster, event: BenchEvent, away: Duration) -> an
             admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), LIMIT).await?
         }
         BenchEvent::Kill => drop(nemesis::kill_postmaster(primary)?),
+        BenchEvent::Rewind => kill_with_unsent_wal(primary).await?,
         BenchEvent::Reboot => {
             nemesis::kill_node(cluster, &primary.node)?;
             sleep(away).await;
@@ -221,6 +227,22 @@ async fn quorate(cluster: &mut Cluster, event: BenchEvent, away: Duration) -> an
     cluster.wait_caught_up(DEMO_DATABASE, 3, LIMIT).await.map(drop)
 }
 
+/// Stopping the walsenders keeps the writers' next commits on the primary.
+async fn kill_with_unsent_wal(primary: &ReplicaRow) -> anyhow::Result<()> {
+    const PIDS: &str = "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication";
+    const HAS_UNSENT: &str =
+        "SELECT (pg_current_wal_flush_lsn() > max(sent_lsn) + 16384)::text FROM pg_stat_replication";
+    let pids = copies::query(primary, "postgres", PIDS).await?;
+    let senders = Vec::from_iter(pids.split(' ').filter_map(|pid| OsProcess::of(pid.parse().ok()?)));
+    process::stop(&senders)?;
+    wait::until("WAL that is not sent", LIMIT, async || {
+        Ok((copies::query(primary, "postgres", HAS_UNSENT).await? == "true").then_some(()).ok_or(()))
+    })
+    .await?;
+    nemesis::kill_postmaster(primary)?;
+    process::kill(&senders)
+}
+
 async fn patroni(
     cluster: &mut Patroni,
     event: BenchEvent,
@@ -229,7 +251,7 @@ async fn patroni(
 ) -> anyhow::Result<()> {
     let copies = cluster.full_copies()?;
     match event {
-        BenchEvent::Nothing | BenchEvent::Move => {}
+        BenchEvent::Nothing | BenchEvent::Move | BenchEvent::Rewind => {}
         BenchEvent::Switchover => cluster.begin_switchover(leader).await?,
         BenchEvent::Kill => drop(cluster.kill_postmaster(leader)?),
         BenchEvent::Reboot => {
