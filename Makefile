@@ -53,10 +53,15 @@ build: ## compile the daemon
 packages: $(if $(QUORATE_BIN),,build) ## a .deb and an .rpm in target/packages (QUORATE_BIN=FILE: of that daemon, without a build)
 	@packages/build $(or $(QUORATE_BIN),$(QUORATE)) $(CARGO_TARGET_DIR)/packages
 
+.PHONY: build-pgo
+build-pgo: ## compile the daemon as `make dist` does, with link-time and profile-guided optimisation, to target/pgo/quorate
+	@scripts/setup --build-only
+	@packages/build-daemon
+
 .PHONY: dist
-dist: $(if $(QUORATE_BIN),,build) ## all files of a release in target/dist: tarball, packages, chart, symbols, licences, checksums (QUORATE_BIN=FILE as for packages)
+dist: $(if $(QUORATE_BIN),,build-pgo) ## all files of a release in target/dist: tarball, packages, chart, symbols, licences, checksums (QUORATE_BIN=FILE as for packages)
 	@scripts/setup --build-only --helm
-	@packages/build --dist $(or $(QUORATE_BIN),$(QUORATE)) $(CARGO_TARGET_DIR)/dist
+	@packages/build --dist $(or $(QUORATE_BIN),$(CARGO_TARGET_DIR)/pgo/quorate) $(CARGO_TARGET_DIR)/dist
 
 demo: $(if $(RELEASE),build) ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh', ARGS='--regions 2'; RELEASE=1: with the release build)
 ifeq ($(RELEASE)$(QUORATE_BIN),)

@@ -40,7 +40,8 @@ jobs:
           fi
       - name: Install Helm
         uses: azure/setup-helm@v4
-      - run: make dist CHART_IMAGE="$IMAGE"
+      - run: rustup component add llvm-tools
+      - run: make dist PGO=yes CHART_IMAGE="$IMAGE"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.machine }}
