@@ -37,7 +37,8 @@ fn segment_names(entries: std::fs::ReadDir) -> io::Result<Vec<String>> {
 
 impl Paths {
     pub(super) fn keep_wal(&self) -> Result<(), InstanceError> {
-        let (pg_wal, kept) = (self.wal(), self.kept_wal());
+        let pg_wal = self.wal();
+        let kept = self.kept_wal();
         files::remove_tree(&kept)?;
         files::make_directory(&kept, 0o700)?;
         let link = || {
@@ -53,7 +54,8 @@ impl Paths {
     /// Leaves `pg_wal` as that of a standby that has received the WAL up to the fork, and no more. Without a file of
     /// the new timeline, PostgreSQL reads the old one's, and would replay its divergent records. The caller flushes it.
     pub(super) fn restore_wal(&self, fork: RewindFork) -> Result<(), InstanceError> {
-        let (pg_wal, kept) = (self.wal(), self.kept_wal());
+        let pg_wal = self.wal();
+        let kept = self.kept_wal();
         let log = segments(&kept)?;
         let is_common = |name: &String| {
             wal::timeline_of_file(name).is_some_and(|timeline| timeline <= fork.timeline)

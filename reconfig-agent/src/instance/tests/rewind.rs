@@ -119,8 +119,8 @@ async fn a_source_is_prepared_without_plpgsql() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_copy_is_rewound_and_follows() {
     let parted = Parted::new().await;
-    let admin = connect(&parted.primary, "postgres").await;
-    admin.batch_execute("ALTER SYSTEM SET work_mem = '9MB'").await.unwrap();
+    // From PostgreSQL 17 on, instances refuse ALTER SYSTEM.
+    std::fs::write(parted.primary.paths().data.join("postgresql.auto.conf"), "work_mem = '9MB'\n").unwrap();
     let floor = parted.floor().await;
     assert_eq!(relate(&parted.lineage, &floor), Relation::Divergent);
     assert_eq!(fork(&parted.lineage, &floor), Some(parted.lineage[1].start_lsn));

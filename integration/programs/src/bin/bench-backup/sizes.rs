@@ -165,7 +165,8 @@ pub async fn of_pgbackrest(megabytes: u64) -> anyhow::Result<Measured> {
     pgbackrest(&["backup", "--type=incr"])?;
     let second_bytes = bases() - first_bytes;
 
-    let (mut answering, mut writable) = (Vec::new(), Vec::new());
+    let mut answering = Vec::new();
+    let mut writable = Vec::new();
     for _ in 0..RESTORES {
         run(as_account(&binaries::postgres("pg_ctl")?).args(["stop", "-D"]).arg(plain.data("p")))?;
         run(Command::new("rm").arg("-r").arg(plain.data("p")))?;
@@ -188,6 +189,7 @@ pub async fn of_pgbackrest(megabytes: u64) -> anyhow::Result<Measured> {
         writable.push(restore_s + began.elapsed().as_secs_f64());
     }
     eprintln!("restores by pgBackRest: {writable:.1?} s");
-    let (restore_s, writable_s) = (median(answering), median(writable));
+    let restore_s = median(answering);
+    let writable_s = median(writable);
     Ok(Measured { bytes, backup_s, restore_s, writable_s, first_bytes, second_bytes })
 }
