@@ -84,7 +84,12 @@ fn state(replica: &Replica, report: Option<&ReplicaReport>) -> &'static str {
 }
 
 /// Explains any state other than running.
-fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>, is_hidden: bool) -> Option<&'a str> {
+fn reason<'a>(
+    replica: &Replica,
+    report: Option<&'a ReplicaReport>,
+    node_answers: bool,
+    is_hidden: bool,
+) -> Option<&'a str> {
     match (report, replica.state) {
         (_, ReplicaState::Quarantined) => Some(
             "it was given up by FORCE RECOVER, or set aside for a rebuild; DROP REPLICA deletes what it holds",
@@ -93,6 +98,7 @@ fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>, is_hidden: b
             Some("it was rewound, and is catching up")
         }
         (Some(report), _) => report.run.reason(),
+        (None, _) if node_answers => Some("its node has not opened it yet, or has deleted it"),
         (None, _) if is_hidden => Some("the node that was asked has no working link to it; ask another node"),
         (None, _) => Some("its node does not answer"),
     }
@@ -122,7 +128,7 @@ fn row(
         report.and_then(|r| r.pid).into(),
         report.map(|r| r.data_directory.as_str()).into(),
         report.map(|r| r.socket.as_str()).into(),
-        reason(replica, report, is_hidden)
+        reason(replica, report, node_answers, is_hidden)
             .filter(|_| !is_asleep)
             .map(str::to_owned)
             .or_else(|| Some(format!("to be rebuilt: {}", map.damage(database, id)?.reason)))

@@ -123,7 +123,8 @@ async fn which_disk_is_in_trouble() {
     let reported =
         |row: usize| (rows[row].get::<_, String>("state"), rows[row].get::<_, Option<String>>("reason"));
     assert_eq!(reported(0), ("impaired".to_owned(), Some(why)));
-    assert_eq!(reported(1), ("unreachable".to_owned(), Some("its node does not answer".to_owned())));
+    let unreported = "its node has not opened it yet, or has deleted it".to_owned();
+    assert_eq!(reported(1), ("unreachable".to_owned(), Some(unreported)));
     port.cluster.reports.lock()[0].run = RunState::Running;
     let rows = client.query("SHOW REPLICAS", &[]).await.unwrap();
     assert_eq!(rows[0].get::<_, Option<String>>("reason"), None);
