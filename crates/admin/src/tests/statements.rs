@@ -125,6 +125,9 @@ async fn which_disk_is_in_trouble() {
     assert_eq!(reported(0), ("impaired".to_owned(), Some(why)));
     let unreported = "its node has not opened it yet, or has deleted it".to_owned();
     assert_eq!(reported(1), ("unreachable".to_owned(), Some(unreported)));
+    port.cluster.usable.lock().remove(&NodeId(2));
+    let rows = client.query("SHOW REPLICAS", &[]).await.unwrap();
+    assert_eq!(rows[1].get::<_, &str>("reason"), "its node does not answer");
     port.cluster.reports.lock()[0].run = RunState::Running;
     let rows = client.query("SHOW REPLICAS", &[]).await.unwrap();
     assert_eq!(rows[0].get::<_, Option<String>>("reason"), None);
