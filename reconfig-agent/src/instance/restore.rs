@@ -100,21 +100,16 @@ impl Inner {
         niceness: Option<i32>,
     ) -> Result<ReplayingServer, InstanceError> {
         let (inner, sockets) = (self.clone(), self.paths.archive_sockets());
-        // Both stay the daemon's until they are filled, because the instance's user could plant links.
+        // It stays the daemon's until it is filled, because the instance's user could plant links.
         blocking(WHAT, move || {
-            [&inner.paths.data, &inner.paths.archive_sockets()].into_iter().try_for_each(|directory| {
-                files::remove_tree(directory)?;
-                files::make_directory(directory, 0o700)
-            })
+            files::remove_tree(&inner.paths.data)?;
+            files::make_directory(&inner.paths.data, 0o700)
         })
         .await?;
         copy.lay_out(&self.paths.data).await.map_err(InstanceError::NotRestored)?;
-        let socket = sockets.join(SOCKET_NAME);
-        let listener = UnixListener::bind(&socket).map_err(InstanceError::file("listening at", &socket))?;
+        let listener = self.listen_as_upstream(WHAT).await?;
         let inner = self.clone();
         blocking(WHAT, move || {
-            inner.user.own(&socket)?;
-            inner.user.own(&inner.paths.archive_sockets())?;
             inner.paths.take_over(&inner.user)?;
             inner.pg.select()?;
             inner.write_settings()?;
@@ -130,6 +125,27 @@ impl Inner {
         }
         blocking(WHAT, move || files::remove_tree(&sockets)).await?;
         Ok(server)
+    }
+
+    /// A socket of the daemon that the instance's programs take for a PostgreSQL server.
+    pub(super) async fn listen_as_upstream(
+        self: &Arc<Self>,
+        what: &'static str,
+    ) -> Result<UnixListener, InstanceError> {
+        let inner = self.clone();
+        blocking(what, move || {
+            let sockets = inner.paths.archive_sockets();
+            let socket = sockets.join(SOCKET_NAME);
+            // The directory stays the daemon's until the socket exists, because the instance's user could plant links.
+            files::remove_tree(&sockets)?;
+            files::make_directory(&sockets, 0o700)?;
+            let listener =
+                UnixListener::bind(&socket).map_err(InstanceError::file("listening at", &socket))?;
+            inner.user.own(&socket)?;
+            inner.user.own(&sockets)?;
+            Ok(listener)
+        })
+        .await
     }
 
     /// One flush at the end would stall the disks of all replicas at once, and every commit on them.

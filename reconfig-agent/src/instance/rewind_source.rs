@@ -4,7 +4,6 @@
 //! what it copies, although the replica has the WAL before the fork ([`super::rewind_wal`]) and can stream the rest.
 
 use super::error::InstanceError;
-use super::files::{self, blocking};
 use super::paths::SOCKET_NAME;
 use super::{Inner, wal};
 use quorate_pg_wire::scan::FRAME_LIMIT_BYTES;
@@ -32,20 +31,8 @@ pub(super) struct FilteredSource {
 
 impl Inner {
     pub(super) async fn filtered_source(self: &Arc<Self>) -> Result<FilteredSource, InstanceError> {
-        let inner = self.clone();
-        blocking(WHAT, move || {
-            let sockets = inner.paths.archive_sockets();
-            let socket = sockets.join(SOCKET_NAME);
-            // The directory stays the daemon's until the socket exists, because the instance's user could plant links.
-            files::remove_tree(&sockets)?;
-            files::make_directory(&sockets, 0o700)?;
-            let listener =
-                UnixListener::bind(&socket).map_err(InstanceError::file("listening at", &socket))?;
-            inner.user.own(&socket)?;
-            inner.user.own(&sockets)?;
-            Ok(FilteredSource { sockets, listener })
-        })
-        .await
+        let listener = self.listen_as_upstream(WHAT).await?;
+        Ok(FilteredSource { sockets: self.paths.archive_sockets(), listener })
     }
 }
 
