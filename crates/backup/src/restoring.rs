@@ -52,9 +52,19 @@ pub struct CopyOutcome {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyPurpose {
-    Primary,
-    Secondary,
+    Primary { end: Lsn },
+    Secondary { end: Lsn },
     Proof,
+}
+
+impl CopyPurpose {
+    /// `None` for a proof, which goes as far as the log does.
+    fn end(self) -> Option<Lsn> {
+        match self {
+            CopyPurpose::Primary { end } | CopyPurpose::Secondary { end } => Some(end),
+            CopyPurpose::Proof => None,
+        }
+    }
 }
 
 struct CopyState {
@@ -62,8 +72,6 @@ struct CopyState {
     purpose: CopyPurpose,
     place: ArchivePlace,
     branch: String,
-    /// `None` for a proof, which goes as far as the log does.
-    end: Option<Lsn>,
     store: OnceLock<Arc<ArchiveStore>>,
     restore: OnceLock<Restore>,
     progress: Arc<Mutex<String>>,
@@ -85,14 +93,8 @@ impl Restorer for NodeRestorer {
         order: RestoreSpec,
     ) -> Arc<dyn ArchivedCopy> {
         let progress = Arc::new(Mutex::new("reading the archive".to_owned()));
-        let state = CopyState::new(
-            self.0.clone(),
-            CopyPurpose::Primary,
-            order.source,
-            order.branch,
-            Some(order.end),
-            progress,
-        );
+        let purpose = CopyPurpose::Primary { end: order.end };
+        let state = CopyState::new(self.0.clone(), purpose, order.source, order.branch, progress);
         let telling = Task::new("backup.report_restore")
             .subject(database)
             .every(TELL_EVERY)
@@ -114,7 +116,7 @@ impl Restorer for NodeRestorer {
         };
         let RestoreSpec { source, branch, end, .. } = order.clone();
         let state =
-            CopyState::new(self.0.clone(), CopyPurpose::Secondary, source, branch, Some(end), Arc::default());
+            CopyState::new(self.0.clone(), CopyPurpose::Secondary { end }, source, branch, Arc::default());
         Some(Arc::new(StoredCopy { state, runtime: self.0.urgent.clone(), _telling: None }))
     }
 }
@@ -142,7 +144,7 @@ impl StoredCopy {
         progress: Arc<Mutex<String>>,
     ) -> StoredCopy {
         let runtime = node.patient.clone();
-        let state = CopyState::new(node, CopyPurpose::Proof, place, branch, None, progress);
+        let state = CopyState::new(node, CopyPurpose::Proof, place, branch, progress);
         StoredCopy { state, runtime, _telling: None }
     }
 
@@ -160,7 +162,7 @@ impl StoredCopy {
         let is_damaged = result
             .as_ref()
             .map_or_else(ArchiveError::is_unreadable, |()| self.outcome().passed_over.is_some());
-        if is_damaged && self.state.purpose == CopyPurpose::Primary {
+        if is_damaged && matches!(self.state.purpose, CopyPurpose::Primary { .. }) {
             self.state.ask_for_proof().await;
         }
         result.map_err(|error| {
@@ -193,11 +195,10 @@ impl CopyState {
         purpose: CopyPurpose,
         place: ArchivePlace,
         branch: String,
-        end: Option<Lsn>,
         progress: Arc<Mutex<String>>,
     ) -> Arc<CopyState> {
         let (store, restore, bytes, outcome) = Default::default();
-        Arc::new(CopyState { node, purpose, place, branch, end, store, restore, progress, bytes, outcome })
+        Arc::new(CopyState { node, purpose, place, branch, store, restore, progress, bytes, outcome })
     }
 
     /// A proof tells of the damage that a restore has met, and has a new base backup taken.
@@ -211,22 +212,26 @@ impl CopyState {
         }
     }
 
+    fn is_proof(&self) -> bool {
+        self.purpose == CopyPurpose::Proof
+    }
+
     fn say(&self, text: String) {
-        *self.progress.lock() = if self.end.is_some() { text } else { format!("restore test: {text}") };
+        *self.progress.lock() = if self.is_proof() { format!("restore test: {text}") } else { text };
     }
 
     async fn prepare(&self) -> ArchiveResult<Restore> {
         let store = self.node.new_store(&self.place.address)?.marked();
         let store = Arc::new(match self.purpose {
-            CopyPurpose::Primary => store.with_patience(STORE_PATIENCE),
-            CopyPurpose::Secondary => store.with_call_limit(SECONDARY_CALL_LIMIT),
+            CopyPurpose::Primary { .. } => store.with_patience(STORE_PATIENCE),
+            CopyPurpose::Secondary { .. } => store.with_call_limit(SECONDARY_CALL_LIMIT),
             CopyPurpose::Proof => store,
         });
         let archive = Archive::new(self.store.get_or_init(|| store).clone(), self.place.folder.clone());
         let branch = archive.open(&self.branch, self.node.keys_of(&self.place)?).await?;
-        let catalogue =
-            branch.catalogue_for(&self.end.map_or(RestoreTarget::Latest, RestoreTarget::Lsn)).await?;
-        let end = self.end.or(catalogue.runs.last().map(|run| run.range.end)).unwrap_or_default();
+        let end = self.purpose.end();
+        let catalogue = branch.catalogue_for(&end.map_or(RestoreTarget::Latest, RestoreTarget::Lsn)).await?;
+        let end = end.or(catalogue.runs.last().map(|run| run.range.end)).unwrap_or_default();
         let found = plan(&catalogue, &RestoreTarget::Lsn(end));
         let found = found.map_err(|refusal| ArchiveError::Damaged {
             object: self.place.folder.clone(),
@@ -237,7 +242,7 @@ impl CopyState {
 
     /// The standby may receive all of the log before it replays any.
     fn check_room(&self, needed: u64) -> ArchiveResult<()> {
-        let percent = self.end.map_or(PROOF_RESERVE_PERCENT, |_| RESTORE_RESERVE_PERCENT);
+        let percent = if self.is_proof() { PROOF_RESERVE_PERCENT } else { RESTORE_RESERVE_PERCENT };
         match crate::Backups(self.node.clone()).free_bytes(percent) {
             Some(free) if free < needed => Err(ArchiveError::NoRoom { needed, free }),
             _ => Ok(()),
@@ -296,9 +301,7 @@ impl CopyState {
         };
         tokio::select! { followed = follow => followed?, error = restore.serve(&listener) => return Err(error) }
         self.outcome.lock().replay = Some((total, began.elapsed()));
-        self.say(
-            if self.end.is_some() { "flushing the first replica" } else { "checking the copy" }.to_owned(),
-        );
+        self.say(if self.is_proof() { "checking the copy" } else { "flushing the first replica" }.to_owned());
         Ok(())
     }
 }
