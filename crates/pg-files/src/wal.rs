@@ -97,7 +97,9 @@ impl Segments {
 
     /// The number of the segment in a file of that name, on whatever timeline; nothing for any other file.
     pub fn number_of_file(self, name: &str) -> Option<u64> {
-        timeline_of_file(name).filter(|_| name.len() == 24)?;
+        if !is_segment_name(name) {
+            return None;
+        }
         let half = |digits: &str| u64::from_str_radix(digits, 16).ok();
         Some(half(&name[8..16])? * self.per_id() + half(&name[16..])?)
     }

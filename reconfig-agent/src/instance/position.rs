@@ -228,7 +228,7 @@ fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError>
     // Received bytes are in the file of the newest timeline that has this segment.
     let start = segments.skip_header(replay);
     let segment = segments.name(Timeline(0), start).split_off(8);
-    let newest = newest(pg_wal, |name| name.len() == 24 && name.ends_with(&segment))?;
+    let newest = newest(pg_wal, |name| wal::is_segment_name(name) && name.ends_with(&segment))?;
     Ok(segments.tail(replay, receive, |at| {
         let name = segments.name(newest?, at);
         let file = super::no_links::open(&pg_wal.join(name)).ok()?;
