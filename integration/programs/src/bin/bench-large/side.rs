@@ -14,6 +14,8 @@ use tokio::time::sleep;
 pub const LIMIT: Duration = Duration::from_secs(1_200);
 const STEADY: Duration = Duration::from_secs(30);
 const LINK_DELAY: Duration = Duration::from_millis(2);
+/// What a daemon logs after pg_rewind.
+const REWIND_DONE: &str = ": rewound ";
 /// Of both systems.
 const PARAMETERS: [(&str, &str); 2] = [("shared_buffers", "512MB"), ("max_wal_size", "2GB")];
 
@@ -151,12 +153,7 @@ impl MeasuredCluster {
     /// A count that grows by one with each full copy.
     pub fn full_copies(&self) -> anyhow::Result<usize> {
         match self {
-            MeasuredCluster::Quorate(cluster) => {
-                let logs = logs::find(cluster.directory())
-                    .into_iter()
-                    .filter_map(|log| std::fs::read_to_string(log).ok());
-                Ok(logs.map(|log| log.matches("taking a full copy").count()).sum())
-            }
+            MeasuredCluster::Quorate(cluster) => Ok(count_in_logs(cluster, "taking a full copy")),
             MeasuredCluster::Patroni(cluster) => cluster.full_copies(),
         }
     }
@@ -193,6 +190,12 @@ impl MeasuredCluster {
     }
 }
 
+fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
+    let logs =
+        logs::find(cluster.directory()).into_iter().filter_map(|log| std::fs::read_to_string(log).ok());
+    logs.map(|log| log.matches(text).count()).sum()
+}
+
 async fn healthy(cluster: &Cluster) -> anyhow::Result<DatabaseView> {
     cluster.wait_healthy(DEMO_DATABASE, 3, LIMIT).await
 }
@@ -200,6 +203,7 @@ async fn healthy(cluster: &Cluster) -> anyhow::Result<DatabaseView> {
 async fn quorate(cluster: &mut Cluster, event: BenchEvent, away: Duration) -> anyhow::Result<()> {
     let (before, admin) = (healthy(cluster).await?, cluster.admin().await?);
     let (primary, secondary) = (before.primary()?, before.secondaries().next().context("no secondary")?);
+    let rewinds = count_in_logs(cluster, REWIND_DONE);
     match event {
         BenchEvent::Nothing => {}
         BenchEvent::Switchover => {
@@ -224,7 +228,12 @@ async fn quorate(cluster: &mut Cluster, event: BenchEvent, away: Duration) -> an
         Ok(if now.epoch == before.row.epoch { Err(now) } else { Ok(()) })
     })
     .await?;
-    cluster.wait_caught_up(DEMO_DATABASE, 3, LIMIT).await.map(drop)
+    cluster.wait_caught_up(DEMO_DATABASE, 3, LIMIT).await?;
+    ensure!(
+        event != BenchEvent::Rewind || count_in_logs(cluster, REWIND_DONE) > rewinds,
+        "pg_rewind has not run"
+    );
+    Ok(())
 }
 
 /// Stopping the walsenders keeps the writers' next commits on the primary.
