@@ -11,6 +11,7 @@ use super::expected::ExpectedPair;
 use crate::cluster::Node;
 use crate::namespaces::NetworkNamespace;
 use crate::partial_faults::{LOOPBACK_FAULTS, begin_on_loopback};
+use crate::regions::RegionPair;
 use crate::regions::RegionSide::{self, East, West};
 use crate::{ClusterOptions, harness};
 use anyhow::{Context, anyhow, ensure};
@@ -26,6 +27,8 @@ const DISK_BYTES: u64 = 8 << 30;
 const FAULT_DURATION: Duration = Duration::from_secs(25);
 /// Enough for each partial fault, and for three samples in each third of the run.
 const FEWEST_ROUNDS: u64 = 9;
+/// The busy tenants would need hours to write the 256 MB of WAL that a replica keeps by default.
+const LESS_KEPT_WAL: &str = "ALTER CLUSTER SET (wal_keep_size = '16MB', min_wal_size = '16MB')";
 const NODES: u32 = 3;
 /// More than the servers and dropped databases that a round can leave.
 const MAX_ERASURES: u32 = 100;
@@ -61,6 +64,9 @@ async fn run_rounds(
     namespace: &NetworkNamespace,
     counts: &mut StatementCounts,
 ) -> anyhow::Result<()> {
+    for side in [East, West] {
+        pair.regions.admin(side).await?.rows(LESS_KEPT_WAL).await?;
+    }
     let mut residents = ResidentTenants::create(&pair.regions).await.context("creating the tenants")?;
     let began = Instant::now();
     let mut footprints = [Vec::new(), Vec::new()];
