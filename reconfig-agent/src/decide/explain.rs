@@ -1,7 +1,10 @@
 //! `EXPLAIN FAILOVER`: runs the election on current reports instead of fence replies, and explains the
 //! result.
 
+mod outlook;
 mod summary;
+
+pub use outlook::QuorumOutlook;
 
 use super::election::{ElectionInput, ElectionResult, choose_primary, choose_without};
 use super::eviction;
@@ -56,11 +59,31 @@ enum SuccessorFitness {
 }
 
 impl FailoverQuery<'_> {
-    /// The position that a replica would return to a fence. A divergent replica returns one too.
-    fn position(&self, replica: ReplicaId) -> Option<Position> {
+    /// The position that a replica would return to a fence. A divergent replica returns one too, while the report of
+    /// a hung one only has its last known position.
+    fn reported_position(&self, replica: ReplicaId) -> Option<Position> {
         let answers = |r: &&ReplicaReport| r.run.is_responsive() || r.run == RunState::Divergent;
-        let report = self.reports.get(&replica).filter(answers)?;
-        report.position.filter(|_| !self.database.is_barred(replica))
+        self.reports.get(&replica).filter(answers)?.position
+    }
+
+    /// The same, if it would count in an election.
+    fn position(&self, replica: ReplicaId) -> Option<Position> {
+        self.reported_position(replica).filter(|_| !self.database.is_barred(replica))
+    }
+
+    /// The replicas that would reply if the primary were lost now.
+    fn answering(&self) -> BTreeMap<ReplicaId, Position> {
+        let primary = self.healthy_primary();
+        let others = self.database.copies().filter(|r| Some(*r) != primary);
+        others.filter_map(|r| Some((r, self.position(r)?))).collect()
+    }
+
+    /// The answering replicas that count towards a cover.
+    fn fenced(&self) -> BTreeSet<ReplicaId> {
+        let is_restored = |r: &ReplicaId| {
+            self.reports.get(r).is_some_and(|x| x.run.reason() == Some(Fenced::MAY_BE_RESTORED))
+        };
+        self.answering().into_keys().filter(|r| !is_restored(r)).collect()
     }
 
     /// The winner of an election with these positions, or `None` if they do not cover.
@@ -192,16 +215,8 @@ pub fn explain_with_verdicts(
         return Explanation { summary, rows: Vec::new() };
     }
     let primary = question.healthy_primary();
-    // The replicas that would reply if the primary were lost now.
-    let answering: BTreeMap<ReplicaId, Position> = database
-        .copies()
-        .filter(|r| Some(*r) != primary)
-        .filter_map(|r| Some((r, question.position(r)?)))
-        .collect();
-    let is_restored = |r: &ReplicaId| {
-        question.reports.get(r).is_some_and(|x| x.run.reason() == Some(Fenced::MAY_BE_RESTORED))
-    };
-    let fenced: BTreeSet<ReplicaId> = answering.keys().copied().filter(|r| !is_restored(r)).collect();
+    let answering = question.answering();
+    let fenced = question.fenced();
     let covers = database.is_covered_by(&fenced);
     let elected = question.elected(&answering, verdicts, timers);
     let best = elected.map(|(replica, _)| (replica, answering[&replica]));

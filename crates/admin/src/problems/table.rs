@@ -229,8 +229,8 @@ problems! {
         "No primary takes clients, and failover is suspended.",
         "Bring the primary back, or let a secondary take over with `ALTER DATABASE {target} SET failover = automatic`.";
     QuorumLost { nodes: String } = "quorum_lost", Critical, "closed",
-        "Too few replicas answer for a safe failover. The database waits for {nodes}.",
-        "Bring one of those nodes back. If they are lost for good, run `EXPLAIN FAILOVER {target}`.";
+        "Too few replicas answer for a safe failover. The database waits for its replica on {nodes}.",
+        "Bring one of those nodes back. If they run, or are lost for good, see `EXPLAIN FAILOVER {target}`.";
     NeedsForcedRecovery = "needs_forced_recovery", Critical, "closed",
         "No replica is known to have every commit, so only a forced recovery can open the database.",
         "See what that would lose with `EXPLAIN FAILOVER {target}`.";

@@ -4,7 +4,7 @@ use super::view::ClusterSurvey;
 use crate::problems::{ProblemCause, ProblemKind};
 use crate::verdicts::present_fault;
 use quorate_model::{Database, GateReport, ReplicaId, RunState, SettingOwner};
-use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
+use quorate_reconfig_agent::decide::explain::{FailoverQuery, QuorumOutlook};
 use quorate_reconfig_agent::decide::repair_order::ReplicaFault;
 use quorate_throttle::Mode;
 
@@ -94,13 +94,17 @@ impl ClusterSurvey<'_> {
         if lacks_primary && self.map.is_failover_suspended(SettingOwner::Database(database)) {
             return ProblemKind::FailoverHeld;
         }
-        let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
-        let silent = explanation.rows.iter().filter(|row| row.position.is_none());
-        let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
-        match database.has_lost_quorum() {
-            true if silent.is_empty() => ProblemKind::NeedsForcedRecovery,
-            true => ProblemKind::QuorumLost { nodes: silent.join(" or ") },
-            false => ProblemKind::FailingOver,
+        if !database.has_lost_quorum() {
+            return ProblemKind::FailingOver;
+        }
+        let query = FailoverQuery { map: self.map, database, reports: self.reports };
+        match query.quorum_outlook() {
+            QuorumOutlook::Election => ProblemKind::FailingOver,
+            QuorumOutlook::Awaits(nodes) => {
+                let names = Vec::from_iter(nodes.into_iter().map(|node| self.map.name_of(node)));
+                ProblemKind::QuorumLost { nodes: names.join(" or ") }
+            }
+            QuorumOutlook::ForcedRecovery => ProblemKind::NeedsForcedRecovery,
         }
     }
 

@@ -1,7 +1,7 @@
 //! `EXPLAIN FAILOVER`, row by row.
 
 use super::*;
-use crate::decide::explain::{Explanation, FailoverQuery, FailoverRow, explain};
+use crate::decide::explain::{Explanation, FailoverQuery, FailoverRow, QuorumOutlook, explain};
 
 pub(super) fn ask(world: &mut World) -> Explanation {
     let latest = world.reports();
@@ -41,6 +41,31 @@ fn one_secondary_alone_is_no_cover_and_the_missing_are_named() {
     assert!(row(&said, 2).why.contains("on n3") && row(&said, 2).why.contains("on n1"), "{said:?}");
     assert_eq!(row(&said, 3).why, "Its node does not answer.");
     assert!(said.summary.iter().any(|v| v.contains("FORCE RECOVER DATABASE demo.app")), "{said:?}");
+}
+
+#[test]
+fn a_forced_recovery_is_needed_only_if_every_replica_answers_in_vain() {
+    let mut world = World::new(4);
+    assert!(world.commit());
+    let mut reports: BTreeMap<_, _> =
+        world.reports().into_iter().map(|(id, latest)| (id, latest.report)).collect();
+    world.lose_node(1);
+    world.lose_node(3);
+    world.run_until("lost", |w| matches!(w.db().phase, Phase::QuorumLost { .. }));
+    let lost = [1, 3].map(|node| world.db().replicas_on(NodeId(node)).next().unwrap());
+    let mut outlook = |world: &World, run: RunState| {
+        lost.iter().for_each(|id| reports.get_mut(id).unwrap().run = run.clone());
+        assert!(reports.values().all(|report| report.position.is_some()));
+        FailoverQuery { map: &world.map, database: world.db(), reports: &reports }.quorum_outlook()
+    };
+    assert_eq!(outlook(&world, RunState::Hung), QuorumOutlook::Awaits(vec![NodeId(1), NodeId(3)]));
+    assert_eq!(outlook(&world, RunState::Running), QuorumOutlook::Election);
+    for id in lost {
+        let floor = world.replicas[&id].position;
+        let record = world.map.databases.get_mut(&world.id).unwrap().replicas.get_mut(&id).unwrap();
+        record.state = ReplicaState::Incomplete { floor };
+    }
+    assert_eq!(outlook(&world, RunState::Running), QuorumOutlook::ForcedRecovery);
 }
 
 #[test]
