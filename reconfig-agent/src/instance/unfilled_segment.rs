@@ -9,7 +9,7 @@
 
 use super::error::InstanceError;
 use super::no_links;
-use super::segment_size::segments;
+use super::segment_size::segments_if_any;
 use super::wal::{self, PAGE_BYTES, Segments};
 use quorate_model::{Lsn, Timeline};
 use std::os::unix::fs::FileExt;
@@ -19,7 +19,7 @@ const ADDRESS_AT: u64 = 8;
 
 /// Blocking. The instance does not run.
 pub fn clear(pg_wal: &Path) -> Result<(), InstanceError> {
-    let log = segments(pg_wal)?;
+    let Some(log) = segments_if_any(pg_wal)? else { return Ok(()) };
     let Some((newest, history)) = newest_history(pg_wal)? else { return Ok(()) };
     let children = history.iter().skip(1).map(|(timeline, _)| *timeline).chain([newest]);
     // Newest first, because replay falls back to the next remaining file.
@@ -74,4 +74,19 @@ fn newest_history(pg_wal: &Path) -> Result<Option<(Timeline, Vec<(Timeline, Lsn)
     let path = pg_wal.join(wal::history_name(newest));
     let text = no_links::read_text(&path).map_err(InstanceError::file("reading", &path))?;
     Ok(wal::parse_history(&text).filter(|history| !history.is_empty()).map(|history| (newest, history)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// A copy in another region begins like that, because its seed has no WAL.
+    #[test]
+    fn a_directory_without_segments_is_no_error() {
+        let pg_wal = tempfile::tempdir().unwrap();
+        clear(pg_wal.path()).unwrap();
+        std::fs::write(pg_wal.path().join("00000002.history"), "1\t0/500000\tno reason\n").unwrap();
+        clear(pg_wal.path()).unwrap();
+    }
 }
