@@ -271,6 +271,14 @@ impl JobRun {
         }
     }
 
+    /// Whether the cluster key was rotated during the job. A failure then says nothing about the archive.
+    async fn has_outdated_keys(&self) -> bool {
+        // Another node may have used a new key that this node's map still lacks.
+        let _ = self.node.parts.map.read_barrier().await;
+        let map = self.node.map();
+        map.backups.get(self.record.id).is_some_and(|now| now.place.keys != self.record.place.keys)
+    }
+
     /// One that is stopped leaves no note, so another standby takes it up.
     async fn carry_out(&self, kind: BackupJobKind) -> Result<bool, String> {
         let (kind, result) = match kind {
@@ -283,6 +291,9 @@ impl JobRun {
             BackupJobKind::RequestedJob(kind @ RequestedJobKind::Proof) => (kind, self.prove().await),
         };
         let Some(result) = result else { return Ok(false) };
+        if result.is_err() && self.has_outdated_keys().await {
+            return Ok(false);
+        }
         let here = self.node.map().name_of(self.node.parts.peers.me());
         let (requested, error) = (
             self.record.requested(kind),

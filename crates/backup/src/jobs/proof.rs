@@ -36,6 +36,9 @@ impl JobRun {
             }
             Err(error) => return Some(Err(error.to_string())),
         };
+        if failure.is_some() && self.has_outdated_keys().await {
+            return None;
+        }
         let measured =
             outcome.replay.filter(|(bytes, _)| *bytes >= MEASURABLE_LOG_BYTES && failure.is_none());
         let replay_rate = measured.map(|(bytes, took)| (bytes as f64 / took.as_secs_f64().max(0.001)) as u64);

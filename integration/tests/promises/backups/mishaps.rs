@@ -1,10 +1,11 @@
 //! Credentials move, a pack is lost, a recovery key is replaced, and the replicas to be replaced do not answer.
 
+use super::s3::StoreFault;
 use super::{Scene, below, check_marks};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use quorate_integration::backups::{RecoveryKey, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::{AdminClient, ClusterOptions, DEMO_DATABASE, nemesis, wait, with_cluster};
+use quorate_integration::{AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, nemesis, wait, with_cluster};
 
 #[test]
 #[ignore = "make test-all"]
@@ -19,6 +20,7 @@ fn an_archive_outlasts_ordinary_mishaps() {
         let address = move_credentials(&scene).await?;
         ensure!(scene.row().await?.text("folder")? == folder, "a new archive has begun");
         scene.check_at(early).await?;
+        rotate_the_cluster_key_during_a_backup(cluster, &scene).await?;
         lose_a_pack(&scene).await?;
 
         let last = scene.mark().await?;
@@ -54,6 +56,27 @@ async fn move_credentials(scene: &Scene) -> anyhow::Result<String> {
     scene.run(&format!("ALTER CLUSTER SET archive = '{address}'")).await?;
     scene.store.give_client("revoked");
     scene.wait_archived(scene.mark().await?).await.map(|()| address)
+}
+
+async fn rotate_the_cluster_key_during_a_backup(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    let other = cluster.admin().await?;
+    let backup = format!("BACKUP DATABASE {DEMO_DATABASE}");
+    let is_running = [("task", "backup.base"), ("activity", "running")];
+    scene.store.inject(StoreFault::Slow);
+    let rotate = async {
+        other.until_row("SHOW TASKS", &is_running, HEAL_LIMIT).await?;
+        other.rows_within("ROTATE CLUSTER KEY", HEAL_LIMIT).await?;
+        other
+            .until_row("SHOW TASKS", &is_running, HEAL_LIMIT)
+            .await
+            .context("the backup has ended too early")?;
+        scene.store.heal();
+        Ok(())
+    };
+    tokio::try_join!(scene.run(&backup), rotate)?;
+    let events = format!("{:?}", scene.run("SHOW EVENTS").await?);
+    ensure!(!events.contains("backup failed"), "{events}");
+    Ok(())
 }
 
 async fn lose_a_pack(scene: &Scene) -> anyhow::Result<()> {
