@@ -50,9 +50,9 @@ impl InstalledHelpers {
         })
     }
 
-    /// Whether a primary has the functions of another release.
-    pub fn are_outdated(&self) -> bool {
-        !self.is_standby && !self.source.is_empty() && !self.source.contains(&format!("-- {EDITION} "))
+    /// Whether a primary has no functions yet, or those of another release.
+    pub fn are_due(&self) -> bool {
+        !self.is_standby && !self.source.contains(&format!("-- {EDITION} "))
     }
 
     /// Replaces the functions, unless they are current. A role that a tenant keeps locked does not prevent that.

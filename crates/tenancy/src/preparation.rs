@@ -1,7 +1,8 @@
-//! Replaces an earlier release's functions before a primary admits a tenant's session.
+//! Installs this release's functions before a primary admits a tenant's session.
 //!
-//! Old functions arrive with old data: by an upgrade, a wake, a restore, an undrop, or from another region. The gate asks
-//! once for each run of a primary, which covers them all.
+//! A new database has none, and its logins wait only so long for its first sync. Old functions arrive with old data: by
+//! an upgrade, a wake, a restore, an undrop, or from another region. The gate asks once for each run of a primary, which
+//! covers them all.
 
 use crate::context::{Signature, Tenancy};
 use crate::errors::from_driver;
@@ -27,7 +28,7 @@ async fn prepare(tenancy: &Tenancy, id: DatabaseId) -> Result<(), SqlError> {
     let unknown = || SqlError::unavailable("the database is unknown here");
     let name = tenancy.map().databases.get(&id).ok_or_else(unknown)?.name.clone();
     let (_, inside) = connect(tenancy, id, Some(&name), None).await?;
-    if !InstalledHelpers::read(&inside.client).await?.are_outdated() {
+    if !InstalledHelpers::read(&inside.client).await?.are_due() {
         return Ok(());
     }
     let state = tenancy.sync_state(id);
@@ -39,6 +40,6 @@ async fn prepare(tenancy: &Tenancy, id: DatabaseId) -> Result<(), SqlError> {
     // A primary without a quorum still serves reads, and a successor that lacks this commit repeats it.
     inside.client.batch_execute("SET synchronous_commit = local").await.map_err(from_driver)?;
     InstalledHelpers::read(&inside.client).await?.update(&inside.client, admin, &equipment).await?;
-    tracing::info!(database = %id, "replaced the SQL functions of another release");
+    tracing::info!(database = %id, "installed the SQL functions of this release");
     Ok(())
 }

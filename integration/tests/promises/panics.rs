@@ -6,6 +6,7 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::driver::http_get;
 use quorate_integration::{
     AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, failpoints, harness, scratch, size, wait,
+    with_cluster,
 };
 use std::collections::BTreeSet;
 
@@ -23,6 +24,24 @@ fn planted_faults_are_reported_and_fail_the_stop_of_their_cluster() -> anyhow::R
         ensure!(error.contains("has a panic") && error.contains("planted"), "{error}");
         Ok(())
     })
+}
+
+/// As on a node that is too busy to get to a new database within the time that its logins wait.
+#[test]
+fn a_new_database_whose_first_sync_hangs_can_create_roles() {
+    with_cluster(
+        ClusterOptions { nodes: 1, failpoints: true, ..ClusterOptions::default() },
+        async |cluster| {
+            let admin = cluster.admin().await?;
+            admin.rows(&failpoint("tenancy.follow_primaries", "hang")).await?;
+            until_problem(&admin, &cluster.nodes()[0], "task_stuck", "tenancy.follow_primaries").await?;
+            admin.run_operation("CREATE DATABASE demo.late", HEAL_LIMIT).await?;
+            let session = cluster.nodes()[0].app().with_database("late").session().await?;
+            session.run("CREATE ROLE reader").await?;
+            ensure!(session.value("SELECT to_regrole('reader')").await?.as_deref() == Some("reader"));
+            Ok(())
+        },
+    );
 }
 
 async fn plant_faults(cluster: &mut Cluster) -> anyhow::Result<()> {
