@@ -84,7 +84,7 @@ fn says(output: &ProgramOutput, texts: &[&str]) -> anyhow::Result<()> {
 #[test]
 fn a_server_moves_into_one_node_and_out_again() {
     with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
-        says(&quorate(cluster, "status").await?, &["one replica"])?;
+        no_backups_are_promised(cluster).await?;
         moves_in_and_out(cluster, None, None).await?;
         an_outdated_pg_dump_is_refused(cluster).await?;
         tables_of_an_extension_are_not_lost(cluster).await?;
@@ -95,6 +95,14 @@ fn a_server_moves_into_one_node_and_out_again() {
         ensure!(psql(&app.url(), "INSERT INTO kept VALUES (8); SELECT sum(n) FROM kept").await? == "15");
         Ok(())
     });
+}
+
+async fn no_backups_are_promised(cluster: &Cluster) -> anyhow::Result<()> {
+    let status = quorate(cluster, "status").await?;
+    says(&status, &["one replica"])?;
+    ensure!(says(&status, &["SET archive"]).is_err(), "status advises a setting that has no effect");
+    let restore = quorate(cluster, &format!("restore {DEMO_DATABASE} --to demo.copy")).await?;
+    says(&restore, &["has no archive", "It has one replica"])
 }
 
 /// pg_dump leaves out a table that was added to an extension, as pgmq does with its queues.

@@ -267,8 +267,7 @@ impl AdminStatement for AlterSettings {
             objective::tell_of_budget(session, &after, server, changes).await;
         }
         if has(SettingGroup::Backups) {
-            let [before, after] = [&before, &after].map(|map| archive_settings::policy(map, owner));
-            archive_settings::tell_consequences(session, &before, &after).await;
+            archive_settings::tell_consequences(session, owner, &before, &after).await;
         }
         for (setting, value) in changes {
             let notice = match () {

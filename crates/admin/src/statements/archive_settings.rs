@@ -45,7 +45,7 @@ pub async fn check_changes(
     }
 }
 
-pub fn policy<'m>(map: &'m PartitionMap, owner: SettingOwner<'m>) -> ArchivePolicy<'m> {
+fn policy<'m>(map: &'m PartitionMap, owner: SettingOwner<'m>) -> ArchivePolicy<'m> {
     match owner {
         SettingOwner::Database(database) => map.archive_policy(database),
         SettingOwner::Server(server) => map.policy_over(None, Some(server.id)),
@@ -92,9 +92,18 @@ async fn check_store(
 
 pub async fn tell_consequences(
     session: &StatementContext,
-    before: &ArchivePolicy<'_>,
-    after: &ArchivePolicy<'_>,
+    owner: SettingOwner<'_>,
+    before: &PartitionMap,
+    after: &PartitionMap,
 ) {
+    let is_single = match owner {
+        SettingOwner::Database(database) => database.current.is_single(),
+        _ => after.makes_single_copies(),
+    };
+    if is_single {
+        session.warn("databases with one replica have no backups, whatever their settings".to_owned()).await;
+    }
+    let [before, after] = [before, after].map(|map| policy(map, owner));
     if after.keep_ms < before.keep_ms {
         let keep = shown(&ARCHIVE_KEEP, &(after.keep_ms / 1_000).to_string());
         session

@@ -8,6 +8,8 @@ use quorate_model::{Database, PartitionMap};
 pub fn of_missing_backups(map: &PartitionMap) -> Option<ProblemKind> {
     let mut without = map.databases.values().filter(|database| {
         map.archive_policy(database).address.is_none()
+            // No setting gives it backups, and its own note says that it has none.
+            && !database.current.is_single()
             && map.database_value(database.id, &quorate_model::regions::servers::IS_DRILL).is_none()
             && map.database_value(database.id, &quorate_model::tenants::EXPIRES_AT).is_none()
     });

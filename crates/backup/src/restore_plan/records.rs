@@ -2,6 +2,7 @@
 
 use quorate_model::backups::settings::NONE;
 use quorate_model::backups::{ArchiveLife, ArchiveRecord};
+use quorate_model::configuration::SINGLE_COPY;
 use quorate_model::settings::ARCHIVE;
 use quorate_model::{Database, DatabaseName, PartitionMap, SettingOwner, SqlError};
 
@@ -14,6 +15,9 @@ pub fn no_archive(name: &str) -> SqlError {
 pub fn explain_no_archive(map: &PartitionMap, database: &Database) -> SqlError {
     let name = map.full_name(database);
     let error = no_archive(&name);
+    if database.current.is_single() {
+        return error.hint(format!("It has {SINGLE_COPY}. quorate export saves its data."));
+    }
     let setting = map.setting(SettingOwner::Database(database), &ARCHIVE);
     let cause = match setting.source.filter(|_| setting.text == NONE) {
         Some(SettingOwner::Database(_)) => format!(

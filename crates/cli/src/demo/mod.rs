@@ -22,7 +22,7 @@ const START_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct DemoArgs {
-    /// Number of nodes, 3 to 9. With 1, databases have one copy and no failover, for development.
+    /// Number of nodes, 3 to 9. With 1, databases have one replica and no failover, for development.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     /// 2 starts two such clusters, east and west, and keeps copies of the database in both.
@@ -64,7 +64,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     );
     anyhow::ensure!(
         options.nodes >= 3 || (options.nodes, options.regions) == (1, 1),
-        hinted("a database needs three nodes", "or give --nodes 1, for one copy in one region")
+        hinted("a database needs three nodes", "or give --nodes 1, for one replica in one region")
     );
     Postgres::locate(None)?;
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {

@@ -120,7 +120,7 @@ impl Configuration {
 pub const SENTINEL_SYNC_NAMES: &str = "ANY 1 (quorate_nobody)";
 
 /// How such a database is marked.
-pub const SINGLE_COPY: &str = "one copy, for development only: it has no failover and no backups";
+pub const SINGLE_COPY: &str = "one replica, for development only: it has no failover and no backups";
 
 /// Stands for the empty `synchronous_standby_names` of a single copy, which must not arise by accident.
 pub const SINGLE_SYNC_NAMES: &str = "single copy";
