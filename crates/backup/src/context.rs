@@ -23,7 +23,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -99,8 +99,8 @@ pub struct BackupNode {
 /// A runtime that lasts as long as the process: its tasks end by the daemon's token, and proofs clean up after that.
 fn runtime(name: &str, niceness: Option<i32>) -> io::Result<Handle> {
     let usual = rustix::process::getpriority_process(Some(rustix::process::getpid()))?;
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(2).thread_name(name).enable_all().on_thread_start(move || {
+    let mut builder = quorate_tasks::runtime_builder(name);
+    builder.worker_threads(2).on_thread_start(move || {
         let _ = rustix::process::setpriority_process(None, niceness.unwrap_or(usual).max(usual));
         if niceness.is_some() {
             quorate_clock::background::begin_thread();

@@ -9,6 +9,7 @@ mod driver;
 mod keyed;
 mod queue;
 mod registry;
+mod runtime;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -25,4 +26,5 @@ pub use queue::{MAX_WAITING_WORK, WorkKind, WorkLimits, WorkLoad, WorkQueue, Wor
 pub use registry::{
     PlantedFault, TaskPanic, critical_end, panics, plant_fault, snapshot, stuck_critical_task,
 };
+pub use runtime::runtime_builder;
 pub use state::{TaskActivity, TaskHealth, TaskStatus};

@@ -71,11 +71,7 @@ fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     const AHEAD: i32 = 5;
     let nice = rustix::process::getpriority_process(None).unwrap_or_default() - AHEAD;
     let go_ahead = move || _ = rustix::process::setpriority_process(None, nice);
-    tokio::runtime::Builder::new_multi_thread()
-        .thread_name(CONTROL_THREADS)
-        .on_thread_start(go_ahead)
-        .enable_all()
-        .build()
+    quorate_tasks::runtime_builder(CONTROL_THREADS).on_thread_start(go_ahead).build()
 }
 
 /// Ends as the last daemon has, so that the service manager does what it would have done for that one.

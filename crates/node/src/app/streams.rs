@@ -4,7 +4,7 @@
 //! Tokio's workers wake each other on each message to look for work.
 
 use std::io;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 pub const THREADS: &str = "streams";
 
@@ -12,11 +12,7 @@ pub struct StreamRuntime(Option<Runtime>);
 
 impl StreamRuntime {
     pub fn start(threads: usize) -> io::Result<StreamRuntime> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(threads.max(1))
-            .thread_name(THREADS)
-            .enable_all()
-            .build()?;
+        let runtime = quorate_tasks::runtime_builder(THREADS).worker_threads(threads.max(1)).build()?;
         Ok(StreamRuntime(Some(runtime)))
     }
 
