@@ -168,6 +168,9 @@ fn an_absent_follower_holds_nothing_back_and_catches_up() {
         let printed =
             driver::quorate(regions.cluster(East).nodes()[0].admin, "status", SETTLE_LIMIT).await?.out;
         ensure!(printed.contains("IN TWO REGIONS") && printed.contains("does not answer"), "{printed}");
+        let upgrade = format!("upgrade-database {DEMO_DATABASE} --to 18");
+        let said = driver::quorate(regions.cluster(West).nodes()[0].admin, &upgrade, SETTLE_LIMIT).await?.err;
+        ensure!(said.contains("\"east\" owns its server") && !said.contains("previous release"), "{said}");
         let doctor = east.rows_within("CHECK CLUSTER", SETTLE_LIMIT).await?;
         ensure!(format!("{doctor:?}").contains("other region does not answer"), "{doctor:?}");
         let checked = east.rows_within("SWITCHOVER SERVER demo CHECK", SETTLE_LIMIT).await?;

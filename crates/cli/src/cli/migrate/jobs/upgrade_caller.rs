@@ -2,7 +2,6 @@
 
 use crate::cli::client::AdminConnection;
 use crate::cli::exit;
-use crate::cli::migrate::origin::lacks_jobs;
 use crate::cli::migrate::upgrade::{UpgradeDatabaseArgs, upgrade_database};
 use crate::cli::output::say;
 use crate::failure::{CommandFailure, has_sqlstate};
@@ -39,6 +38,12 @@ pub async fn upgrade_as_job(args: UpgradeDatabaseArgs) -> anyhow::Result<()> {
         }
         outcome => outcome.map_err(as_of_command),
     }
+}
+
+/// A node of the previous release does not know the statement, and a newer one beside it names the release.
+fn lacks_jobs(error: &anyhow::Error) -> bool {
+    has_sqlstate(error, &SqlState::SYNTAX_ERROR)
+        || CommandFailure::of(error).message.contains("or later on every node")
 }
 
 /// Whether the option is on the command line, and not only a default or a variable.

@@ -4,7 +4,7 @@ mod supervision;
 mod switchovers;
 mod unlogged;
 
-pub use supervision::{begin_supervision, end_supervision, lacks_jobs};
+pub use supervision::{begin_supervision, end_supervision};
 pub use switchovers::wait_for_switchover;
 
 use crate::cli::migrate::findings::some_of;

@@ -18,8 +18,8 @@ const WATCHER: &str = "//watch";
 const KEEPALIVES: &str = "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; \
     SET tcp_keepalives_count = 4; SET tcp_user_timeout = 30000";
 
-/// Whether the cluster has refused a statement because a node has the previous release.
-pub fn lacks_jobs(error: &anyhow::Error) -> bool {
+/// Whether the cluster cannot watch the source, as when a node has the previous release.
+fn cannot_watch(error: &anyhow::Error) -> bool {
     has_sqlstate(error, &SqlState::SYNTAX_ERROR)
         || has_sqlstate(error, &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE)
 }
@@ -56,7 +56,7 @@ pub async fn begin_supervision(
         quote::text(&login.url())
     );
     match origin.server.ask(&statement).await {
-        Err(error) if lacks_jobs(&error) => {
+        Err(error) if cannot_watch(&error) => {
             warn(&reason(&explain_older_node(error, "that")));
             origin.drop_role(control, WATCHER).await
         }
@@ -73,7 +73,7 @@ pub async fn end_supervision(origin: &ImportSource<'_>, control: &DriverSession)
     let statement = format!("UNWATCH IMPORTS OF {} FROM {identity}", origin.server.quoted());
     let is_watched = match origin.server.ask(&statement).await {
         Ok(rows) => rows.iter().flat_map(|row| &row.0).any(|(_, is_watched)| *is_watched == true),
-        Err(error) if lacks_jobs(&error) => false,
+        Err(error) if cannot_watch(&error) => false,
         Err(error) => return Err(error),
     };
     if is_watched { Ok(()) } else { origin.drop_role(control, WATCHER).await }
