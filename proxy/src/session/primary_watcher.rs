@@ -237,7 +237,7 @@ impl<'a> PrimaryWatcher<'a> {
 
     pub fn too_late(&self) -> SqlError {
         let phase = phase_of(&self.map.borrow(), self.database);
-        let mut detail = format!("The database is {phase}");
+        let mut detail = format!("The database's state is \"{phase}\"");
         if !self.why.is_empty() {
             detail += &format!("; at the last attempt: {}", self.why);
         }

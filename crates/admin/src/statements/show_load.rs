@@ -50,7 +50,7 @@ const ACTIVITY_COLUMNS: &[Column] = &[
     float("transactions_per_s", "Transactions a second, summed over the nodes that answer."),
     float(
         "p99_ms",
-        "Transaction latency, p99. It is a histogram bucket's upper bound, and at most 10 s. NULL without any.",
+        "Transaction latency, p99. It is a histogram bucket's upper bound, or above 10 s a lower estimate. NULL without any.",
     ),
     int("sessions", "Clients that are connected."),
     int("waiting", "Clients that wait for a backend or for their turn."),

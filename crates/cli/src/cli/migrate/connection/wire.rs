@@ -48,8 +48,12 @@ pub async fn receive(stream: &mut dyn ServerIo) -> anyhow::Result<(u8, Vec<u8>)>
         return Ok((kind, body));
     }
     let field = |letter| error_field(&body, letter);
-    let text = Vec::from_iter(b"MDH".iter().copied().filter_map(field)).join(". ");
-    Err(ServerRefusal { code: field(b'C').unwrap_or_default(), text }.into())
+    let text = b"MDH"
+        .iter()
+        .copied()
+        .filter_map(field)
+        .reduce(|text, next| format!("{}. {next}", text.trim_end_matches('.')));
+    Err(ServerRefusal { code: field(b'C').unwrap_or_default(), text: text.unwrap_or_default() }.into())
 }
 
 /// Returns the code and the data of an authentication request.
