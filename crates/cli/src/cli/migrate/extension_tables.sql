@@ -2,6 +2,13 @@
 --
 -- PostgreSQL does not record what an extension's script has made. But `xmin` tells which transaction wrote a row, and the
 -- scripts ran in those that wrote the extension's own row or made functions and the like its members.
+-- `members` is materialized because the planner would otherwise compute it again for each member.
+WITH members AS MATERIALIZED (
+    SELECT refobjid AS extension_oid, array_agg(DISTINCT member.xmin::text) AS member_transactions,
+        array_agg(DISTINCT proowner) FILTER (WHERE proowner IS NOT NULL) AS function_owners
+    FROM pg_depend member LEFT JOIN pg_proc p ON (classid, objid) = (p.tableoid, p.oid)
+    WHERE (refclassid, deptype) = ('pg_extension'::regclass, 'e') AND classid NOT IN ('pg_class'::regclass, 'pg_type'::regclass)
+    GROUP BY refobjid)
 SELECT c.oid::bigint, c.oid::regclass::text AS name, nspname || '.' || relname AS label, getdatabaseencoding() AS encoding,
     relkind = 'S' AS is_sequence, relkind = 'p' AS is_partitioned, extname AS extension, extversion AS version,
     condition IS NOT NULL OR extname = 'pgmq' AND NOT has_partitioned_tables OR relkind = 'S' AND EXISTS (
@@ -24,12 +31,7 @@ SELECT c.oid::bigint, c.oid::regclass::text AS name, nspname || '.' || relname A
             UNION SELECT s.tableoid, s.oid FROM pg_statistic_ext s WHERE stxrelid = c.oid)
         INTERSECT TABLE untrusted_callers) AS has_untrusted_code
 FROM pg_extension e
-    CROSS JOIN LATERAL (
-        SELECT array_agg(DISTINCT member.xmin::text) AS member_transactions,
-            array_agg(DISTINCT proowner) FILTER (WHERE proowner IS NOT NULL) AS function_owners
-        FROM pg_depend member LEFT JOIN pg_proc p ON (classid, objid) = (p.tableoid, p.oid)
-        WHERE (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e')
-            AND classid NOT IN ('pg_class'::regclass, 'pg_type'::regclass)) members
+    LEFT JOIN members ON extension_oid = e.oid
     JOIN pg_depend d ON (d.refclassid, d.refobjid, d.deptype) = (e.tableoid, e.oid, 'e')
     JOIN pg_class c ON (d.classid, d.objid) = (c.tableoid, c.oid)
     JOIN pg_namespace n ON n.oid = relnamespace

@@ -10,6 +10,8 @@ mod definitions;
 mod difference;
 mod export;
 mod extension_members;
+#[cfg(test)]
+mod extension_query_tests;
 mod extension_tables;
 mod findings;
 mod globals;
@@ -30,6 +32,8 @@ mod session;
 mod survey;
 mod target;
 mod tenant_limits;
+#[cfg(test)]
+mod test_server;
 mod trial;
 mod unprivileged;
 mod upgrade;

@@ -1,11 +1,9 @@
-mod server;
-
 use super::probe::is_one_statement;
 use super::read::{OBJECTS, STAMP, for_major};
 use super::*;
 use crate::cli::migrate::difference::Change;
+use crate::cli::migrate::test_server::Server;
 use quorate_proxy::sql::tokens::tokenize;
-use server::Server;
 
 const ROLES: &str = "CREATE ROLE app; CREATE ROLE reader; CREATE ROLE nobody LOGIN;";
 

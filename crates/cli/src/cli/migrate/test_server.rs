@@ -1,7 +1,7 @@
 //! A plain PostgreSQL in a temporary directory.
 
-use crate::cli::migrate::login::ServerLogin;
-use crate::cli::migrate::session::DriverSession;
+use super::login::ServerLogin;
+use super::session::DriverSession;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
