@@ -23,6 +23,7 @@ pub mod faults;
 pub mod fleet_load;
 pub mod gaps;
 pub mod harness;
+pub mod held_initdb;
 pub mod joined;
 pub mod ledger;
 pub mod leftovers;

@@ -15,6 +15,7 @@ mod upgrades;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver::{self, ProgramOutput};
+use quorate_integration::held_initdb::HeldInitdb;
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::{
@@ -93,6 +94,26 @@ fn a_server_moves_into_one_node_and_out_again() {
         app.session().await?.run("CREATE TABLE kept AS SELECT 7 AS n").await?;
         nemesis::kill_postmaster(admin.database(DEMO_DATABASE).await?.primary()?)?;
         ensure!(psql(&app.url(), "INSERT INTO kept VALUES (8); SELECT sum(n) FROM kept").await? == "15");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_command_waits_for_the_creation_of_the_servers_own_database() {
+    const LONGER_THAN_A_LOGIN: Duration = Duration::from_secs(65);
+    let initdb = HeldInitdb::new().unwrap();
+    let options = ClusterOptions { nodes: 1, pg_bin: Some(initdb.pg_bin()), ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
+        let directory = tempfile::tempdir()?;
+        let command = format!("export --server demo --file {}/demo.sql", directory.path().display());
+        initdb.hold()?;
+        let mut export = std::pin::pin!(quorate(cluster, &command));
+        let early = tokio::time::timeout(LONGER_THAN_A_LOGIN, &mut export).await;
+        ensure!(early.is_err(), "the command has not waited: {early:?}");
+        initdb.release()?;
+        let output = export.await?;
+        ensure!(output.success, "{output:?}");
         Ok(())
     });
 }

@@ -4,8 +4,8 @@ use super::visitor::{VIEWS, Visitor};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver::http;
-use quorate_integration::{Cluster, ClusterOptions, binaries, nemesis, wait, with_cluster};
-use std::os::unix::fs::PermissionsExt;
+use quorate_integration::held_initdb::HeldInitdb;
+use quorate_integration::{Cluster, ClusterOptions, nemesis, wait, with_cluster};
 use std::time::Duration;
 
 pub async fn healthy(cluster: &Cluster) -> anyhow::Result<()> {
@@ -126,32 +126,12 @@ pub async fn without_majority(cluster: &Cluster) -> anyhow::Result<()> {
 #[test]
 #[ignore = "make test-all"]
 fn a_thousand_databases_come_in_pages() {
-    let programs = tempfile::tempdir().unwrap();
-    let (real, initdb, hold) = (
-        binaries::postgres("initdb").unwrap().canonicalize().unwrap().with_file_name(""),
-        programs.path().join("initdb"),
-        programs.path().join("hold"),
-    );
-    for program in std::fs::read_dir(&real)
-        .unwrap()
-        .map(Result::unwrap)
-        .filter(|program| program.file_name() != "initdb")
-    {
-        std::os::unix::fs::symlink(program.path(), programs.path().join(program.file_name())).unwrap();
-    }
-    let script = format!(
-        "#!/bin/sh\n[ -e {} ] && exec sleep 600\nexec {}/initdb \"$@\"\n",
-        hold.display(),
-        real.display()
-    );
-    std::fs::write(&initdb, script).unwrap();
-    for path in [programs.path(), &initdb] {
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    }
-    let (pg_bin, limit) = (Some(programs.path().to_owned()), Some(Duration::from_secs(600)));
+    let initdb = HeldInitdb::new().unwrap();
+    let pg_bin = Some(initdb.pg_bin());
+    let limit = Some(Duration::from_secs(600));
     with_cluster(ClusterOptions { nodes: 1, pg_bin, limit, ..ClusterOptions::default() }, async |cluster| {
         let visitor = Visitor::log_in(cluster, "admin", "admin").await?;
-        std::fs::write(&hold, "")?;
+        initdb.hold()?;
         // One session is too slow: after two minutes the daemon starts each `initdb` again, which saturates two cores.
         const SESSIONS: usize = 16;
         let create = async |first: usize| {

@@ -39,6 +39,8 @@ impl ServerLogin {
         let mut parameters = LoginParameters::of_addresses(address);
         parameters.set("user", user);
         parameters.set("password", password);
+        // The first login creates that database. A node waits up to 20 minutes for it, and then gives the reason.
+        parameters.set("connect_timeout", "1260");
         if let Some(file) = ca_file {
             parameters.set("sslmode", "verify-full");
             parameters.set("sslrootcert", &file.to_string_lossy());
