@@ -186,8 +186,9 @@ fn everything_moves_online(nodes: u16) {
 #[test]
 #[ignore = "make test-all"]
 fn a_server_moves_between_clusters() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        let old = Cluster::start(ClusterOptions { nodes: 3, ..ClusterOptions::default() }).await?;
+    let options = || ClusterOptions { nodes: 3, ..ClusterOptions::default() }.patient();
+    with_cluster(options(), async |cluster| {
+        let old = Cluster::start(options()).await?;
         let ports = Vec::from_iter(old.nodes().iter().map(|node| node.app()));
         let import = format!("import {} --server demo2", ports[0].with_database("postgres").url());
         says(&quorate(cluster, &format!("{import} --check")).await?, &["logical replication is off"])?;
