@@ -4,6 +4,7 @@ use super::{LIMIT, plain, says, socket_url};
 use anyhow::{Context, ensure};
 use quorate_integration::plain_postgres::run;
 use quorate_integration::{AdminClient, ClusterOptions, binaries, driver, with_cluster};
+use std::time::Duration;
 use tokio::process::Command;
 
 const CA: &str = "sslrootcert=ca.crt";
@@ -13,7 +14,9 @@ const WORKS: &str = "No obstacle";
 #[test]
 #[ignore = "make test-all"]
 fn a_source_is_reached_as_by_libpq() {
-    with_cluster(ClusterOptions { nodes: 1, ..ClusterOptions::default() }, async |cluster| {
+    // Each login that works tries the schema, for which two databases are created.
+    let limit = Some(Duration::from_secs(600));
+    with_cluster(ClusterOptions { nodes: 1, limit, ..ClusterOptions::default() }, async |cluster| {
         let source = plain(None).await?;
         let home = cluster.directory().join("home");
         let pg_bin = binaries::postgres("postgres")?.canonicalize()?.with_file_name("");
