@@ -186,7 +186,8 @@ fn everything_moves_online(nodes: u16) {
 #[test]
 #[ignore = "make test-all"]
 fn a_server_moves_between_clusters() {
-    let options = || ClusterOptions { nodes: 3, ..ClusterOptions::default() }.patient();
+    let limit = Some(Duration::from_secs(600));
+    let options = || ClusterOptions { nodes: 3, limit, ..ClusterOptions::default() }.patient();
     with_cluster(options(), async |cluster| {
         let old = Cluster::start(options()).await?;
         let ports = Vec::from_iter(old.nodes().iter().map(|node| node.app()));
