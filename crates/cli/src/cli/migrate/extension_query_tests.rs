@@ -1,7 +1,7 @@
 //! An import reads the extensions' catalogs many times, also while writers wait, and PostGIS has about 1,000 members.
 
 use super::session::DriverSession;
-use super::test_server::Server;
+use super::test_server::TestServer;
 use super::{extension_members, extension_tables};
 
 const MEMBERS: u64 = 500;
@@ -22,7 +22,7 @@ async fn rows_read(session: &DriverSession, work: impl Future<Output = ()>) -> u
 #[tokio::test]
 async fn the_catalog_is_not_read_again_for_each_member_of_an_extension() {
     for major in [15, 18] {
-        let server = Server::start(major);
+        let server = TestServer::start(major);
         let script = format!(
             "CREATE EXTENSION citext; CREATE TABLE member (); ALTER EXTENSION citext ADD TABLE member;
             SELECT format('CREATE FUNCTION f%s() RETURNS int RETURN 1; ALTER EXTENSION citext ADD FUNCTION f%1$s', n)

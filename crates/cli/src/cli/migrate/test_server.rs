@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub(super) struct Server {
+pub(super) struct TestServer {
     pub major: u32,
     directory: tempfile::TempDir,
 }
@@ -18,10 +18,10 @@ fn program(major: u32, name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("PostgreSQL {major} is not installed: run make setup"))
 }
 
-impl Server {
-    pub fn start(major: u32) -> Server {
+impl TestServer {
+    pub fn start(major: u32) -> TestServer {
         // The path of a Unix socket must be short.
-        let server = Server { major, directory: tempfile::tempdir_in("/tmp").unwrap() };
+        let server = TestServer { major, directory: tempfile::tempdir_in("/tmp").unwrap() };
         let directory = server.directory.path();
         std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o1777)).unwrap();
         server.run(
@@ -75,7 +75,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for TestServer {
     fn drop(&mut self) {
         let _ = self.command(self.major, "pg_ctl").args(["stop", "-m", "immediate"]).output();
     }

@@ -2,7 +2,7 @@ use super::probe::is_one_statement;
 use super::read::{OBJECTS, STAMP, for_major};
 use super::*;
 use crate::cli::migrate::difference::Change;
-use crate::cli::migrate::test_server::Server;
+use crate::cli::migrate::test_server::TestServer;
 use quorate_proxy::sql::tokens::tokenize;
 
 const ROLES: &str = "CREATE ROLE app; CREATE ROLE reader; CREATE ROLE nobody LOGIN;";
@@ -34,8 +34,8 @@ async fn copies_between_other_majors_differ_only_by_what_is_planted() {
 }
 
 async fn compare_with_a_copy(source: u32, copy: u32) {
-    let source = Server::start(source);
-    let copy = Server::start(copy);
+    let source = TestServer::start(source);
+    let copy = TestServer::start(copy);
     let programs = source.major.max(15);
     source.psql(programs, &format!("{ROLES}\n{}", fixture("schema.sql", source.major)));
     let dump = source.run(programs, "pg_dump", &["--schema-only", "--quote-all-identifiers"]);
@@ -114,7 +114,7 @@ async fn planted_differences_are_named(
     assert_eq!(unnoticed, [&"index public.d_other", &"privileges in extension pg_stat_statements"]);
 }
 
-async fn changes_at_the_source_are_named(source: &Server, original: Inventory, probe: &DriverSession) {
+async fn changes_at_the_source_are_named(source: &TestServer, original: Inventory, probe: &DriverSession) {
     let session = source.session("postgres").await;
     let stamp = catalog_stamp(&session).await.unwrap();
     let work = "SET search_path = public; CREATE TEMPORARY TABLE scratch (id serial PRIMARY KEY, note text CHECK (note > '')); \
