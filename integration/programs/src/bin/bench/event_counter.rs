@@ -2,7 +2,7 @@
 //!
 //! Counting slows the processes down, so it belongs in no timed run.
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate_integration::driver;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,9 @@ const MIMALLOC: [&str; 8] = [
     "mi_wzalloc_small",
 ];
 const PERF_LIMIT: Duration = Duration::from_secs(60);
+/// `perf` fails if a thread ends while it attaches, and a daemon's idle threads end often.
+const ATTACH_ATTEMPTS: u32 = 10;
+const THREAD_HAS_ENDED: &str = "No such process";
 
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct EventCounts {
@@ -80,10 +83,17 @@ impl EventCounter {
         let mut perf = Command::new("perf");
         perf.args(["stat", "--field-separator", ",", "--event", &events, "--pid", &pids, "--", "cat"]);
         perf.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let mut perf = perf.spawn()?;
-        perf.stdin.as_mut().context("no input")?.write_all(b"\n").await?;
-        perf.stdout.as_mut().context("no output")?.read_u8().await.context("perf stat has not started")?;
-        Ok(perf)
+        for _ in 0..ATTACH_ATTEMPTS {
+            let mut child = perf.spawn()?;
+            child.stdin.as_mut().context("no input")?.write_all(b"\n").await?;
+            if child.stdout.as_mut().context("no output")?.read_u8().await.is_ok() {
+                return Ok(child);
+            }
+            let errors = child.wait_with_output().await?.stderr;
+            let errors = String::from_utf8_lossy(&errors);
+            ensure!(errors.contains(THREAD_HAS_ENDED), "perf stat has not started: {errors}");
+        }
+        bail!("perf stat cannot attach to the processes {pids}")
     }
 }
 
