@@ -143,9 +143,12 @@ impl SlotSession {
 
     /// Only a second advance lets go of the WAL before the row, which matters if it `is_far` from the anchor.
     pub async fn advance_to_row(&self, name: &str, row: &SlotRow, is_far: bool) -> Result<(), InstanceError> {
-        self.advance(name, "<", row.confirmed).await?;
+        // An advance must read the restart point's record to use it. That record is no commit, so nothing is skipped.
+        let ends_at_restart_point = is_far && row.confirmed == row.restart;
+        let to = Lsn(row.confirmed.0 + u64::from(ends_at_restart_point));
+        self.advance(name, "<", to).await?;
         if is_far {
-            self.advance(name, "=", row.confirmed).await?;
+            self.advance(name, "=", to).await?;
         }
         Ok(())
     }

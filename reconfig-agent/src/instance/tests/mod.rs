@@ -5,6 +5,7 @@ mod copies;
 mod crash;
 mod fixture;
 mod images;
+mod logical_slots;
 mod pitfalls;
 mod primary;
 mod real_wal;
