@@ -18,8 +18,11 @@ impl FailoverQuery<'_> {
         if self.database.is_covered_by(&self.fenced()) {
             return QuorumOutlook::Election;
         }
-        let silent = self.database.replicas.iter().filter(|(id, _)| self.reported_position(**id).is_none());
-        let silent = Vec::from_iter(silent.map(|(_, replica)| replica.node));
+        // A quarantined replica is never started again, unless it is a member that was only set aside.
+        let mut may_answer = self.database.members();
+        may_answer.extend(self.database.copies());
+        let silent = may_answer.into_iter().filter(|replica| self.reported_position(*replica).is_none());
+        let silent = Vec::from_iter(silent.filter_map(|replica| self.database.node_of(replica)));
         if silent.is_empty() { QuorumOutlook::ForcedRecovery } else { QuorumOutlook::Awaits(silent) }
     }
 }

@@ -66,6 +66,11 @@ fn a_forced_recovery_is_needed_only_if_every_replica_answers_in_vain() {
         record.state = ReplicaState::Incomplete { floor };
     }
     assert_eq!(outlook(&world, RunState::Running), QuorumOutlook::ForcedRecovery);
+
+    // An earlier forced recovery has given this one up, so it will never answer.
+    let given_up = quorate_model::Replica { node: NodeId(4), state: ReplicaState::Quarantined };
+    world.map.databases.get_mut(&world.id).unwrap().replicas.insert(ReplicaId(99), given_up);
+    assert_eq!(outlook(&world, RunState::Running), QuorumOutlook::ForcedRecovery);
 }
 
 #[test]
