@@ -123,7 +123,13 @@ async fn no_backups_are_promised(cluster: &Cluster) -> anyhow::Result<()> {
     says(&status, &["one replica"])?;
     ensure!(says(&status, &["SET archive"]).is_err(), "status advises a setting that has no effect");
     let restore = quorate(cluster, &format!("restore {DEMO_DATABASE} --to demo.copy")).await?;
-    says(&restore, &["has no archive", "It has one replica"])
+    says(&restore, &["has no archive", "It has one replica"])?;
+
+    let (admin, archive) = (cluster.admin().await?, tempfile::tempdir()?);
+    admin.rows(&format!("ALTER CLUSTER SET archive = '{}'", archive.path().display())).await?;
+    let told = format!("{:?}", admin.session.take_notices());
+    ensure!(told.contains("have no backups") && !told.contains("base backup"), "{told}");
+    admin.rows("ALTER CLUSTER RESET archive").await.map(drop)
 }
 
 /// pg_dump leaves out a table that was added to an extension, as pgmq does with its queues.

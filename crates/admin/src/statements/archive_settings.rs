@@ -120,11 +120,10 @@ pub async fn tell_consequences(
             .await;
     }
     let Some(address) = after.address.filter(|_| is_moved) else { return };
-    session
-        .notice(
-            "each database begins with a base backup; SHOW BACKUPS tells when it can be restored".to_owned(),
-        )
-        .await;
+    if !is_single {
+        let first = "each database begins with a base backup; SHOW BACKUPS tells when it can be restored";
+        session.notice(first.to_owned()).await;
+    }
     if after.recovery_keys.is_some() {
         return;
     }
