@@ -125,7 +125,8 @@ async fn no_backups_are_promised(cluster: &Cluster) -> anyhow::Result<()> {
     let restore = quorate(cluster, &format!("restore {DEMO_DATABASE} --to demo.copy")).await?;
     says(&restore, &["has no archive", "It has one replica"])?;
 
-    let (admin, archive) = (cluster.admin().await?, tempfile::tempdir()?);
+    let admin = cluster.admin().await?;
+    let archive = tempfile::tempdir()?;
     admin.rows(&format!("ALTER CLUSTER SET archive = '{}'", archive.path().display())).await?;
     let told = format!("{:?}", admin.session.take_notices());
     ensure!(told.contains("have no backups") && !told.contains("base backup"), "{told}");
