@@ -29,6 +29,7 @@ is_on_n1() {
     return 1
 }
 has_quota() { grep -q "^$1 " "$top"/s*-sessions/cpu.max; }
+has_sessions() { [ "$(cat "$top"/s*-sessions/r*/cgroup.procs | wc -l)" = "$1" ]; }
 hog() { sql "$1" "SET statement_timeout = '$2s'" 'DO $$ BEGIN LOOP END LOOP; END $$' >/dev/null; }
 # The milliseconds of the sessions of demo, then of other.
 used() { for group in $(ls "$top" | grep sessions | sort -k1.2n); do awk '/^usage_usec/ { print int($2 / 1000) }' "$top/$group/cpu.stat"; done; }
@@ -43,8 +44,10 @@ systemctl start quorate@n1 quorate@n2 quorate@n3
 expect 'the groups are built without any setting' is_whole
 for database in demo.app demo.more other.other; do expect "$database is on n1" is_on_n1 $database; done
 
-for database in app app app more more more other; do hog $database 6 & done
-sleep 3 && measure && wait
+# The first logins after a switchover take seconds under emulation, so the measurement waits for all sessions.
+for database in app app app more more more other; do hog $database 8 & done
+expect 'busy sessions are moved to their groups' has_sessions 7
+measure && wait
 between 'percent of the CPU for one session beside six of another server' $((100 * other / (demo + other))) 45 55
 
 admin "ALTER SERVER demo SET BUDGET (cpu_max = 0.1, memory = '64MB')" >/dev/null
