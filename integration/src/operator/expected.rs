@@ -23,6 +23,8 @@ pub struct ExpectedRegion {
     pub databases: BTreeMap<String, ExpectedDatabase>,
     /// The id of the database that was dropped last, by its name.
     last_dropped: BTreeMap<FullName, String>,
+    /// The servers that the other region has taken by force since the regions last agreed.
+    pub failed_over: BTreeSet<String>,
     /// This and the following are as of the last time that the regions agreed.
     pub copies: BTreeMap<FullName, ExpectedCopy>,
     pub followed: BTreeSet<String>,

@@ -48,6 +48,7 @@ impl ClusterPair {
             return Ok(());
         }
         self.expected[side].followed.remove(&step.server);
+        self.expected[side.other()].failed_over.insert(step.server.clone());
         self.read_views().await?;
         let served = Vec::from_iter(self.view(side).served().map(|(name, id)| (name.clone(), id.clone())));
         for (name, id) in served {

@@ -132,7 +132,11 @@ impl ClusterPair {
     ) -> anyhow::Result<()> {
         let view = &self.views[side as usize];
         let region = &mut self.expected[side];
-        let has_lost = |name: &FullName| followed.contains(&name.0) && !region.followed.contains(&name.0);
+        // It does not follow the server if the new owner has meanwhile run RESET geo.
+        let failed_over = std::mem::take(&mut region.failed_over);
+        let has_lost = |(server, _): &FullName| {
+            failed_over.contains(server) || followed.contains(server) && !region.followed.contains(server)
+        };
         let superseded =
             region.served.iter().filter(|(name, id)| has_lost(name) && view.served_id(name) != Some(id));
         for (name, id) in Vec::from_iter(superseded.map(|(name, id)| (name.clone(), id.clone()))) {

@@ -2,10 +2,11 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::operator::{ClusterOperatorPlan, ClusterPair, StatementCounts, run_sequences};
-use quorate_integration::regions::RegionPair;
 use quorate_integration::regions::RegionSide::East;
+use quorate_integration::regions::{RegionPair, has};
 use quorate_integration::{Endpoint, harness, size};
-use quorate_operator::{OperatorCheck, OperatorFailure};
+use quorate_operator::OperatorAction::{CutLink, EndCopies, Force, Insert};
+use quorate_operator::{OperatorCheck, OperatorFailure, OperatorStep, StepSite};
 use std::time::Duration;
 
 fn run_for(sequences: u64, limit: Duration) {
@@ -32,6 +33,27 @@ fn random_statements_keep_the_promises() {
 #[ignore = "make soak"]
 fn soak_random_statements_for_two_hours() {
     run_for(u64::MAX, Duration::from_secs(2 * 3_600));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_former_owner_keeps_its_data_although_the_new_one_has_ended_the_copies() {
+    let outcome = harness::block_on(async {
+        let mut pair = ClusterPair::start(false, false).await?;
+        pair.set_up().await?;
+        let step = |action| OperatorStep::new(action, "shop", "a");
+        let force = OperatorStep { site: StepSite::Follower, ..step(Force) };
+        let steps = [step(CutLink), step(Insert), force, step(EndCopies)];
+        let mut accepted = Vec::new();
+        pair.run(&steps, &mut StatementCounts::default(), &mut accepted).await?;
+        ensure!(accepted.len() == steps.len(), "only {accepted:?} were accepted");
+        pair.recover().await?;
+        let dropped = pair.regions.admin(East).await?.rows("SHOW DROPPED").await?;
+        let is_kept = dropped.iter().any(|row| has(row, &[("server", "shop"), ("database", "a")]));
+        ensure!(is_kept, "east keeps only {dropped:?}");
+        pair.regions.stop().await
+    });
+    outcome.unwrap();
 }
 
 async fn expect_failure(pair: &mut ClusterPair, check: OperatorCheck) -> anyhow::Result<()> {
