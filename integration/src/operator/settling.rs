@@ -132,7 +132,7 @@ impl ClusterPair {
     ) -> anyhow::Result<()> {
         let view = &self.views[side as usize];
         let region = &mut self.expected[side];
-        // It does not follow the server if the new owner has meanwhile run RESET geo.
+        // The former owner does not become a follower if the new owner has meanwhile run RESET geo.
         let failed_over = std::mem::take(&mut region.failed_over);
         let has_lost = |(server, _): &FullName| {
             failed_over.contains(server) || followed.contains(server) && !region.followed.contains(server)
