@@ -107,8 +107,8 @@ impl MapConfig {
         if faults.is_empty() { Ok(()) } else { Err(StartError::Config(faults.join("; "))) }
     }
 
-    /// openraft's timers only bound its requests. This crate triggers heartbeats, because the library's interval is
-    /// also their deadline, and [elections](crate::election).
+    /// openraft's timers only bound its requests. This crate triggers [elections](crate::election) itself, and heartbeats
+    /// too, because openraft has one setting for their interval and for the deadline of an append.
     pub(crate) fn raft(&self) -> Result<openraft::Config, StartError> {
         let config = openraft::Config {
             cluster_name: "quorate".to_owned(),
@@ -118,9 +118,9 @@ impl MapConfig {
             // With elections off, this is only openraft's lease. `RaftService::vote` keeps the real one.
             election_timeout_max: self.election_min_ms + LONGEST_QUORUM_WAIT.as_millis() as u64,
             election_timeout_min: self.election_min_ms - 1,
-            // The voters replace a removed leader only after it has fallen silent.
+            // A removed leader steps down at once, because its heartbeats would prevent the election of a successor.
             removed_leader_step_down: openraft::StepDownPolicy::After(0),
-            // The deadline of a heartbeat. An append with entries gets a `TransferAllowance` on top.
+            // An unanswered heartbeat is repeated after this time. It is also the base of an append's deadline.
             heartbeat_interval: self.election_min_ms - 2,
             install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
             max_payload_entries: APPEND_ENTRIES_MAX,

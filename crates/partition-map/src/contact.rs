@@ -118,8 +118,8 @@ impl LeaderContact {
         self.state.lock().ignored.is_some_and(|(node, until)| node == leader && now < until)
     }
 
-    /// Has this leader send nothing for one election's time, which needs no help from its disk or from voters of 0.9.
-    /// Returns whether a silence has begun.
+    /// Makes this leader send nothing for one election's time, so that the voters elect another. Unlike openraft's
+    /// transfer of leadership, this works with a hung disk and with voters of 0.9. Returns whether a silence has begun.
     pub(crate) fn fall_silent_if_due(&self, lease: Duration, now: Instant) -> bool {
         let mut seen = self.state.lock();
         // A new leader first passes on its log, which may be why it was elected.

@@ -10,7 +10,8 @@ use crate::wire::{
     AppendEntries, AppendReply, AppendRequest, Candidacy, InstallSnapshot, RaftRequest, RequestVote,
     VoteReply, encoded_bytes,
 };
-use futures::FutureExt;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use openraft::EmptyNode;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
@@ -20,13 +21,15 @@ use quorate_tasks::Backoff;
 use quorate_transport::{CallError, PeerNetwork, Request, TypedCalls};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// Pauses between requests to an unreachable node. They are short because the leader must reach a returning
 /// follower before that starts an election.
 const UNREACHABLE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(100));
 /// A late vote does no harm, and an election fails if none comes.
 pub(crate) const VOTE_DEADLINE: Duration = Duration::from_secs(30);
+/// A heartbeat's answer counts for this many of its intervals.
+const HEARTBEAT_INTERVALS: u32 = 8;
 
 pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
@@ -76,6 +79,33 @@ impl RaftLink {
         Ok(())
     }
 
+    fn check_not_silent(&self, now: Instant) -> Result<(), RaftCallError> {
+        if self.contact.is_silent(now) {
+            return Err(unreachable("this node makes way for another leader"));
+        }
+        Ok(())
+    }
+
+    /// Sends a copy of the request in every `interval`, and returns the first answer.
+    ///
+    /// openraft sends no heartbeat while one is unanswered, so during one long wait the follower would miss its leader.
+    /// A short wait would discard every answer on a slow link or an overloaded machine, and cost the leader its quorum.
+    async fn send_heartbeat(
+        &self,
+        request: AppendRequest,
+        interval: Duration,
+    ) -> Result<AppendReply, RaftCallError> {
+        let mut calls = FuturesUnordered::new();
+        loop {
+            self.check_not_silent(Instant::now())?;
+            let copy = AppendEntries(request.clone());
+            calls.push(self.ask(copy, RPCTypes::AppendEntries, HEARTBEAT_INTERVALS * interval));
+            if let Ok(Some(outcome)) = timeout(interval, calls.next()).await {
+                return outcome;
+            }
+        }
+    }
+
     /// Sends a leader's request, which carries so many `bytes` of entries or of a snapshot.
     async fn replicate<R: Request<Protocol = RaftRequest>>(
         &mut self,
@@ -85,12 +115,7 @@ impl RaftLink {
         deadline: Duration,
     ) -> Result<R::Reply, RaftCallError> {
         let begun = Instant::now();
-        if self.contact.is_silent(begun) {
-            return Err(unreachable("this node makes way for another leader"));
-        }
-        if bytes == 0 {
-            return self.ask(request, action, deadline).await;
-        }
+        self.check_not_silent(begun)?;
         let outcome = self.ask(request, action, deadline + self.allowance.time_for(bytes)).await;
         match &outcome {
             Ok(_) => self.allowance.record_reply(bytes, begun.elapsed().saturating_sub(deadline)),
@@ -146,8 +171,12 @@ impl RaftNetworkV2<Types> for RaftLink {
             leader_commit: rpc.leader_commit,
         };
         let bytes = rpc.entries.iter().map(encoded_bytes).sum::<usize>() as u64;
-        let reply =
-            self.replicate(AppendEntries(rpc), RPCTypes::AppendEntries, bytes, option.hard_ttl()).await?;
+        let reply = match bytes {
+            0 => self.send_heartbeat(rpc, option.hard_ttl()).await?,
+            _ => {
+                self.replicate(AppendEntries(rpc), RPCTypes::AppendEntries, bytes, option.hard_ttl()).await?
+            }
+        };
         match reply {
             AppendReply::Success => self.acknowledged.record(node, DurableMark { vote, last }),
             AppendReply::Conflict if must_match => self.acknowledged.mark_rolled_back(node, vote),
@@ -182,7 +211,7 @@ impl RaftNetworkV2<Types> for RaftLink {
             let chunk = snapshot.chunk_at(offset, vote);
             let end = offset + chunk.data.len();
             let is_last = chunk.done;
-            // The last reply waits until the whole snapshot is stored, and a timeout then would restart the transfer.
+            // The follower answers the last chunk only after it has stored the whole snapshot, which takes longer.
             let bytes = if is_last { end } else { end - offset } as u64;
             let can_wait_longer = self.allowance.can_grow();
             let sending =

@@ -84,8 +84,8 @@ impl RaftService {
         })
     }
 
-    /// Raft refuses a vote for as long as [`LONGEST_QUORUM_WAIT`](crate::config::LONGEST_QUORUM_WAIT) after a leader's
-    /// request, unless that leader has stepped aside. Here the end of the much shorter lease counts as that.
+    /// openraft refuses votes for [`LONGEST_QUORUM_WAIT`](crate::config::LONGEST_QUORUM_WAIT) after a leader's request,
+    /// unless the vote request says that this leader has handed over. Once the map's short lease is over, it says so.
     async fn vote(&self, Candidacy { vote, last_log_id }: Candidacy) -> Result<VoteReply, RpcError> {
         let own = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
         let (own, renewed) = own.await.map_err(|e| fault(&e))?;
@@ -206,8 +206,8 @@ impl MapService {
 
     /// Raft confirms with a quorum that this node still leads.
     async fn read_index(&self) -> Result<Option<LogId>, NotServed> {
-        // The heartbeat that confirms it follows the one that is under way.
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(2 * self.lease);
+        // This takes two round trips, because the confirming heartbeat leaves only after the one in flight is answered.
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(4 * self.lease);
         match self.raft.get_read_log_id(option).await {
             Ok((index, _)) => Ok(Some(*index.log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {

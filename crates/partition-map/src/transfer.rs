@@ -1,4 +1,4 @@
-//! How much longer than a heartbeat a request with entries, or with a part of a snapshot, may take. Pure.
+//! The time that a request with entries, or with a part of a snapshot, gets on top of openraft's deadline. Pure.
 //!
 //! openraft repeats a request that timed out, unchanged. With a fixed deadline a follower on a slow link would never
 //! catch up, and the repetitions would fill its link.
@@ -34,7 +34,7 @@ impl TransferAllowance {
         self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
     }
 
-    /// `excess` is the time that the reply took beyond a heartbeat's deadline.
+    /// `excess` is the time that the reply took beyond openraft's deadline.
     pub(crate) fn record_reply(&mut self, bytes: u64, excess: Duration) {
         if excess <= TransferAllowance::default().time_for(bytes) {
             self.doublings = 0;

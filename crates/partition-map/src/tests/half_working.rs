@@ -111,12 +111,16 @@ async fn a_follower_on_a_slow_link_gets_a_large_entry() {
     cluster.sees(THREE, "after").await;
 }
 
-/// Heartbeats time out on such links, so the leader's last acknowledgement is always older than its lease.
+/// On such links every answer to a heartbeat comes after the lease has ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_commits_over_links_that_are_slower_than_its_lease() {
+async fn a_leader_reads_and_commits_over_links_that_are_slower_than_its_lease() {
     const ROUND_TRIP: Duration = Duration::from_millis(300);
+    const LONGER_THAN_THE_QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
     let cluster = three_led_by_the_first().await;
     cluster.links().raft_delay = Some(ROUND_TRIP);
+    tokio::time::sleep(LONGER_THAN_THE_QUORUM_TIMEOUT).await;
+    until("the idle leader has a quorum", || leads(&cluster, ONE)).await;
+    cluster.map(TWO).read_barrier().await.unwrap();
     for name in ["first", "second", "third"] {
         let begun = Instant::now();
         cluster.map(ONE).propose(server(name)).await.unwrap();
