@@ -152,7 +152,11 @@ impl<'a> UpgradeRun<'a> {
     pub async fn watch(&self, nodes: &[UpgradeNode]) -> anyhow::Result<()> {
         let (names, lasting) = (super::names(nodes), self.args.healthy_for);
         say(&format!("watching {names} for {}", format_duration(lasting)));
-        wait("they are healthy", self.args.timeout, lasting, async || self.check_health(nodes).await).await
+        let check = async || self.check_health(nodes).await;
+        wait("they are healthy", self.args.timeout, lasting, check).await?;
+        // A wake that began near the end of the watch may yet fail.
+        self.sleepers.borrow_mut().end_grace();
+        until("the databases that have woken are healthy", self.args.timeout, check).await
     }
 
     async fn check_health(&self, nodes: &[UpgradeNode]) -> anyhow::Result<()> {

@@ -122,18 +122,28 @@ impl ShownCluster {
     }
 }
 
-/// When each database was last seen asleep.
 #[derive(Default)]
-pub struct RecentSleepers(BTreeMap<String, Instant>);
+pub struct RecentSleepers {
+    last_seen_asleep: BTreeMap<String, Instant>,
+    last_look: Option<Instant>,
+}
 
 impl RecentSleepers {
     /// Leaves out the databases that sleep or have just woken. Otherwise a cluster in which some database wakes every
     /// minute would never stay healthy for long enough.
     pub fn leave_out(&mut self, mut cluster: ShownCluster, now: Instant) -> ShownCluster {
         let asleep = cluster.databases.iter().filter(|(_, (database, _))| database.get("phase") == "asleep");
-        self.0.extend(asleep.map(|(name, _)| (name.clone(), now)));
-        cluster.databases.retain(|name, _| self.0.get(name).is_none_or(|seen| now - *seen > WAKE_GRACE));
+        self.last_seen_asleep.extend(asleep.map(|(name, _)| (name.clone(), now)));
+        self.last_look = Some(now);
+        let is_in_grace =
+            |name: &str| self.last_seen_asleep.get(name).is_some_and(|at| now - *at <= WAKE_GRACE);
+        cluster.databases.retain(|name, _| !is_in_grace(name));
         cluster
+    }
+
+    /// The databases that have woken by now are no longer left out.
+    pub fn end_grace(&mut self) {
+        self.last_seen_asleep.retain(|_, at| Some(*at) == self.last_look);
     }
 }
 
@@ -214,6 +224,24 @@ pub mod tests {
         assert!(is_healthy("asleep", Duration::ZERO));
         assert!(is_healthy("electing", WAKE_GRACE));
         assert!(!is_healthy("waking", 2 * WAKE_GRACE));
+    }
+
+    #[test]
+    fn the_end_of_a_watch_awaits_the_wakes_under_way_and_no_later_ones() {
+        let is_healthy_at_end = |phases: [&str; 3]| {
+            let (began, mut sleepers) = (Instant::now(), RecentSleepers::default());
+            let look = |sleepers: &mut RecentSleepers, index: usize| {
+                let shown = cluster("", &format!("phase={},open=false", phases[index]), "state=stopped", &[]);
+                let now = began + Duration::from_secs(index as u64);
+                sleepers.leave_out(shown, now).check_health("n3", "1").is_ok()
+            };
+            assert!(look(&mut sleepers, 0) && look(&mut sleepers, 1));
+            sleepers.end_grace();
+            look(&mut sleepers, 2)
+        };
+        assert!(!is_healthy_at_end(["asleep", "waking", "waking"]));
+        assert!(is_healthy_at_end(["asleep", "asleep", "waking"]));
+        assert!(is_healthy_at_end(["asleep", "waking", "asleep"]));
     }
 
     #[test]
