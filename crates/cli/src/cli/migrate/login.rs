@@ -8,6 +8,10 @@ use std::path::Path;
 /// A database's owner can give it other defaults. Money is written in the session's locale, and constraint exclusion
 /// has the planner evaluate a table's checks.
 const FIXED_OPTIONS: &str = "-c lc_monetary=C -c constraint_exclusion=off";
+const CONNECT_SECONDS: &str = "60";
+/// The first login to a server's database `postgres` creates it. The node waits up to 20 minutes for that, and this is
+/// longer so that the node's error arrives.
+const CREATION_SECONDS: &str = "1260";
 
 #[derive(Clone)]
 pub struct ServerLogin {
@@ -22,7 +26,7 @@ pub struct ServerLogin {
 impl ServerLogin {
     fn new(mut parameters: LoginParameters, is_source: bool) -> ServerLogin {
         parameters.set_default("dbname", "postgres");
-        parameters.set_default("connect_timeout", "60");
+        parameters.set_default("connect_timeout", CONNECT_SECONDS);
         parameters.set_default("application_name", "quorate");
         parameters.set_default("keepalives_idle", "30");
         ServerLogin { parameters, is_source, reader: None, default_roles: BTreeMap::new() }
@@ -39,17 +43,19 @@ impl ServerLogin {
         let mut parameters = LoginParameters::of_addresses(address);
         parameters.set("user", user);
         parameters.set("password", password);
-        // The first login creates that database. A node waits up to 20 minutes for it, and then gives the reason.
-        parameters.set("connect_timeout", "1260");
         if let Some(file) = ca_file {
             parameters.set("sslmode", "verify-full");
             parameters.set("sslrootcert", &file.to_string_lossy());
         }
-        ServerLogin::new(parameters, false)
+        ServerLogin::new(parameters, false).to("postgres")
     }
 
     pub fn to(&self, database: &str) -> ServerLogin {
-        self.with("dbname", database)
+        let login = self.with("dbname", database);
+        if self.is_source {
+            return login;
+        }
+        login.with("connect_timeout", if database == "postgres" { CREATION_SECONDS } else { CONNECT_SECONDS })
     }
 
     pub fn with(&self, name: &str, value: &str) -> ServerLogin {
@@ -102,5 +108,20 @@ impl ServerLogin {
         let options = format!("{role} {}", settings.get("options").unwrap_or_default());
         settings.0.set("options", &options);
         Ok(settings)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_login_to_a_targets_own_database_waits_for_a_creation() {
+        let seconds = |login: &ServerLogin| login.parameters.get("connect_timeout").map(str::to_owned);
+        let target = ServerLogin::of_target("127.0.0.1:6432", "admin", "secret", None);
+        let source = ServerLogin::of_source("host=db connect_timeout=5").expect("a connection string");
+        assert_eq!(seconds(&target).as_deref(), Some("1260"));
+        assert_eq!(seconds(&target.to("shop")).as_deref(), Some("60"));
+        assert_eq!(seconds(&source.to("shop")).as_deref(), Some("5"));
     }
 }
