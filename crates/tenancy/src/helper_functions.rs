@@ -50,6 +50,10 @@ impl InstalledHelpers {
         })
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.source.is_empty()
+    }
+
     /// Whether a primary has no functions yet, or those of another release.
     pub fn are_due(&self) -> bool {
         !self.is_standby && !self.source.contains(&format!("-- {EDITION} "))

@@ -1,12 +1,12 @@
 //! Installs this release's functions before a primary admits a tenant's session.
 //!
-//! A new database has none, and its logins wait only so long for its first sync. Old functions arrive with old data: by
-//! an upgrade, a wake, a restore, an undrop, or from another region. The gate asks once for each run of a primary, which
-//! covers them all.
+//! A new database has no functions, and its logins stop waiting for the first sync after 5 s. Old functions arrive with
+//! old data: by an upgrade, a wake, a restore, an undrop, or from another region. The gate asks once for each run of a
+//! primary, which covers them all.
 
 use crate::context::{Signature, Tenancy};
 use crate::errors::from_driver;
-use crate::helper_functions::InstalledHelpers;
+use crate::helper_functions::{self, InstalledHelpers};
 use crate::sync::connect;
 use futures::FutureExt;
 use quorate_model::{DatabaseId, SqlError};
@@ -39,7 +39,13 @@ async fn prepare(tenancy: &Tenancy, id: DatabaseId) -> Result<(), SqlError> {
     let equipment = Signature::of(&map, database).equipment;
     // A primary without a quorum still serves reads, and a successor that lacks this commit repeats it.
     inside.client.batch_execute("SET synchronous_commit = local").await.map_err(from_driver)?;
-    InstalledHelpers::read(&inside.client).await?.update(&inside.client, admin, &equipment).await?;
+    let installed = InstalledHelpers::read(&inside.client).await?;
+    if installed.is_empty() {
+        // This also grants the admin login its rights. An import takes the functions as the sign that it has them.
+        helper_functions::install(&inside.client, admin, &equipment).await?;
+    } else {
+        installed.update(&inside.client, admin, &equipment).await?;
+    }
     tracing::info!(database = %id, "installed the SQL functions of this release");
     Ok(())
 }

@@ -28,7 +28,7 @@ fn planted_faults_are_reported_and_fail_the_stop_of_their_cluster() -> anyhow::R
 
 /// As on a node that is too busy to get to a new database within the time that its logins wait.
 #[test]
-fn a_new_database_whose_first_sync_hangs_can_create_roles() {
+fn a_new_database_whose_first_sync_hangs_has_its_functions_and_rights() {
     with_cluster(
         ClusterOptions { nodes: 1, failpoints: true, ..ClusterOptions::default() },
         async |cluster| {
@@ -39,6 +39,7 @@ fn a_new_database_whose_first_sync_hangs_can_create_roles() {
             let session = cluster.nodes()[0].app().with_database("late").session().await?;
             session.run("CREATE ROLE reader").await?;
             ensure!(session.value("SELECT to_regrole('reader')").await?.as_deref() == Some("reader"));
+            session.run("SET session_replication_role = replica").await?;
             Ok(())
         },
     );
