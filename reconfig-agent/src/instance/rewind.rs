@@ -155,11 +155,20 @@ impl Inner {
         make_role(&self.sessions.fresh(SqlPurpose::Local, ROLE_DEADLINE).await?).await
     }
 
-    /// Brings a data directory that was not shut down as a primary to the end of its WAL, and ends that with a checkpoint.
+    /// Makes the data acceptable to pg_rewind. Unless it was shut down in order and its control file is current, this
+    /// replays all WAL and writes a checkpoint.
     async fn recover_single_user(self: &Arc<Self>) -> Result<(), InstanceError> {
         let control = self.paths.data.join("global/pg_control");
-        if blocking(WHAT, move || is_shut_down(&control)).await? || self.is_recovered_standby().await? {
+        if blocking(WHAT, move || is_shut_down(&control)).await? {
             return Ok(());
+        }
+        match self.is_recovered_standby().await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            // A recovery is always safe, whereas a failed rewind costs a new copy.
+            Err(error) => {
+                tracing::warn!(replica = %self.replica, %error, "recovering again before the rewind")
+            }
         }
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::KILL);
         // Commands come from the standard input, which is empty.
@@ -175,7 +184,8 @@ impl Inner {
     ///
     /// * the end of the WAL, up to which it looks for changed pages;
     /// * the timeline;
-    /// * the last checkpoint in the WAL, before which it takes all pages for flushed. A standby can skip a restartpoint.
+    /// * the last checkpoint in the WAL. It assumes that all earlier changes are on disk, which holds only if the standby
+    ///   made a restartpoint there.
     pub(super) async fn is_recovered_standby(&self) -> Result<bool, InstanceError> {
         let control = self.control_data().await?;
         let is_stopped_standby = control.get::<String>("Database cluster state")? == "shut down in recovery";

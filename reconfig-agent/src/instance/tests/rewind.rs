@@ -6,6 +6,8 @@ use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use quorate_model::position::{Relation, fork, relate};
 use quorate_model::{Epoch, HistoryEntry, Lsn, Position, Timeline};
 use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
@@ -28,14 +30,17 @@ struct Parted {
 
 impl Parted {
     async fn new() -> Parted {
-        let (world, former, primary) = Parted::apart().await;
+        Parted::new_in(World::new()).await
+    }
+
+    async fn new_in(world: World) -> Parted {
+        let (world, former, primary) = Parted::apart(world).await;
         let fork = primary.promote().await.unwrap().lsn;
         Parted::promoted(world, former, primary, fork).await
     }
 
     /// The standby has lost its primary, which wrote on, and is not promoted yet.
-    async fn apart() -> (World, Instance, Instance) {
-        let world = World::new();
+    async fn apart(world: World) -> (World, Instance, Instance) {
         let former = world.primary(1).await;
         let app = connect(&former, "app").await;
         // Enough of it to keep the checkpoint after a promotion busy for a while.
@@ -120,7 +125,7 @@ async fn a_source_is_prepared_without_plpgsql() {
 async fn a_divergent_copy_is_rewound_and_follows() {
     let parted = Parted::new().await;
     // From PostgreSQL 17 on, instances refuse ALTER SYSTEM.
-    std::fs::write(parted.primary.paths().data.join("postgresql.auto.conf"), "work_mem = '9MB'\n").unwrap();
+    fs::write(parted.primary.paths().data.join("postgresql.auto.conf"), "work_mem = '9MB'\n").unwrap();
     let floor = parted.floor().await;
     assert_eq!(relate(&parted.lineage, &floor), Relation::Divergent);
     assert_eq!(fork(&parted.lineage, &floor), Some(parted.lineage[1].start_lsn));
@@ -156,14 +161,35 @@ async fn only_a_standby_whose_control_file_is_current_needs_no_second_recovery()
     primary.prepare_source().await.unwrap();
     parted.rewind().await;
     stop_in_order().await;
-    let outdated = std::fs::read(&control).unwrap();
+    let outdated = fs::read(&control).unwrap();
     let _relay = Relay::open(former, primary);
     connect(primary, "app").await.batch_execute("CREATE TABLE later ()").await.unwrap();
     former.start().await.unwrap();
     caught_up(former, primary).await;
     stop_in_order().await;
-    std::fs::write(&control, outdated).unwrap();
+    fs::write(&control, outdated).unwrap();
     assert!(!former.inner.is_recovered_standby().await.unwrap(), "WAL follows what it has replayed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_recovers_again_if_the_control_file_cannot_be_read() {
+    let parted = Parted::new_in(World::with_disks()).await;
+    parted.floor().await;
+    parted.former.stop(StopMode::Fast, WAIT).await.unwrap();
+    parted.primary.prepare_source().await.unwrap();
+
+    let [program, marks] = ["bin/pg_controldata", "marks"].map(|name| parted.world.path().join(name));
+    let (real, failed) = (fs::read_link(&program).unwrap(), marks.join("failed"));
+    let fail_once =
+        format!("#!/bin/sh\nmkdir {} 2>&- && exit 1\nexec {} \"$@\"\n", failed.display(), real.display());
+    fs::remove_file(&program).unwrap();
+    fs::write(&program, fail_once).unwrap();
+    fs::create_dir(&marks).unwrap();
+    for path in [&program, &marks] {
+        fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
+    }
+    parted.rewind().await;
+    assert!(failed.exists(), "pg_controldata has not run");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,10 +241,9 @@ async fn the_wal_before_the_fork_is_neither_copied_nor_streamed() {
 fn checkpointer_of(instance: &Instance) -> i32 {
     let postmaster = instance.process().borrow().pid().unwrap();
     let children = format!("/proc/{postmaster}/task/{postmaster}/children");
-    let children = std::fs::read_to_string(children).unwrap();
+    let children = fs::read_to_string(children).unwrap();
     let is_checkpointer = |pid: &&str| {
-        std::fs::read(format!("/proc/{pid}/cmdline"))
-            .is_ok_and(|name| name.starts_with(b"postgres: checkpointer"))
+        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|name| name.starts_with(b"postgres: checkpointer"))
     };
     let pid = children.split_whitespace().find(is_checkpointer);
     pid.expect("every instance has a checkpointer").parse().unwrap()
@@ -228,7 +253,7 @@ fn checkpointer_of(instance: &Instance) -> i32 {
 /// finds nothing to do: without the check the copy would start with its divergent WAL.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_source_writes_a_checkpoint_first() {
-    let (world, former, primary) = Parted::apart().await;
+    let (world, former, primary) = Parted::apart(World::new()).await;
     stop(&former).await;
     let relay = Relay::open(&former, &primary);
     // Keeps PostgreSQL's own checkpoint from happening before the first attempt.
@@ -254,7 +279,7 @@ async fn an_unclean_target_is_recovered_first() {
     kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).unwrap();
     wait_for(&parted.former, |state| matches!(state, PostmasterState::Exited { .. })).await;
     let signal = parted.former.paths().data.join("standby.signal");
-    std::fs::write(&signal, "").unwrap();
+    fs::write(&signal, "").unwrap();
     parted.primary.prepare_source().await.unwrap();
     parted.rewind().await;
     assert!(signal.exists());
@@ -413,8 +438,8 @@ async fn an_unfinished_rewind_is_undone_without_its_source() {
     former.rewind_reversibly(&former.paths().tunnel).await.unwrap();
     relay.cut();
     // A daemon that starts after an interrupted undo makes an empty data directory.
-    std::fs::remove_dir_all(&former.paths().data).unwrap();
-    std::fs::create_dir(&former.paths().data).unwrap();
+    fs::remove_dir_all(&former.paths().data).unwrap();
+    fs::create_dir(&former.paths().data).unwrap();
     assert!(former.undo_rewind().await.unwrap());
     assert!(!former.undo_rewind().await.unwrap());
     former.start().await.unwrap();
