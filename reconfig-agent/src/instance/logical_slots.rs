@@ -143,7 +143,8 @@ impl SlotSession {
 
     /// Only a second advance lets go of the WAL before the row, which matters if it `is_far` from the anchor.
     pub async fn advance_to_row(&self, name: &str, row: &SlotRow, is_far: bool) -> Result<(), InstanceError> {
-        // An advance must read the restart point's record to use it. That record is no commit, so nothing is skipped.
+        // A slot's restart point moves to a record only once decoding has read it, and an advance to exactly that
+        // position stops before it. So go one byte further. That record is never a commit, so nothing is skipped.
         let ends_at_restart_point = is_far && row.confirmed == row.restart;
         let to = Lsn(row.confirmed.0 + u64::from(ends_at_restart_point));
         self.advance(name, "<", to).await?;
