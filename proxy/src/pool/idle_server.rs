@@ -60,7 +60,7 @@ struct BehindGate {
 /// Holds no client state other than what [`IdleState`] records.
 #[derive(Debug)]
 pub struct IdleServer {
-    /// Without a permit.
+    /// Its permit from the gate has been released.
     connection: Box<BackendConnection>,
     gate: Option<BehindGate>,
     pub state: IdleState,
@@ -79,7 +79,7 @@ impl IdleServer {
         IdleServer { connection, gate, state }
     }
 
-    /// Connection time.
+    /// When the backend was connected.
     pub fn since(&self) -> Instant {
         self.connection.since
     }

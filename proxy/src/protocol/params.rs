@@ -78,7 +78,7 @@ impl ClientParams {
                 parameter_status(&mut changes, name, value);
             }
         }
-        // The backend gets this copy when it is released, so its next client on this worker has nothing to compare.
+        // Equal parameters then share an address, so the backend's next client on this worker need not compare them.
         self.current.intern();
         Some(changes)
     }

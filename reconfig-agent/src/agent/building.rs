@@ -139,7 +139,7 @@ impl Agent {
         }
         let _changing = replica.changing.lock().await;
         replica.set_run(RunState::Building);
-        // The start must not wait for a second place.
+        // The build's place in the work queue also covers the start that follows it.
         replica.state().was_started = true;
         self.0.changed.notify_one();
         // A seeder takes its place when the other region is ready.

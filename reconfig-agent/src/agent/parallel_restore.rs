@@ -21,7 +21,8 @@ fn creating<'a>(map: &'a PartitionMap, replica: &LocalReplica) -> Option<&'a Dat
 }
 
 impl Agent {
-    /// Returns the record under whose primary the data became complete. With `None`, the replica is built as usual.
+    /// Restores this secondary from the archive. Returns the database's record with the primary that it has caught up
+    /// with, or `None` if it must copy the primary instead.
     pub(super) async fn restore_secondary(&self, replica: &LocalReplica) -> Option<Database> {
         let instance = replica.instance.real()?;
         let copy = self.archive_for_secondary(replica)?;
@@ -66,7 +67,7 @@ impl Agent {
     ) -> Result<Option<Database>, InstanceError> {
         tracing::info!(database = %replica.database, replica = %replica.id, "restoring a secondary from the archive");
         let standby = instance.restore_as_standby(copy).await?;
-        // Two nodes that kept their places could each wait for the other's queued primary.
+        // Otherwise two nodes could deadlock, each holding the place that the other's primary is queued for.
         drop(place);
         let mut maps = self.0.watch.clone();
         let with_first_primary = |map: &PartitionMap| {

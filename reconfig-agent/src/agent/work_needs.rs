@@ -61,8 +61,8 @@ pub(super) fn to_build(map: &PartitionMap, database: &Database, replica: Replica
     WorkNeed::Place(if restores_quorum(database, replica) { WorkKind::QuorumCopy } else { WorkKind::Rebuild })
 }
 
-/// A secondary that began before its primary would only wait, with a running PostgreSQL. The step `Restoring` shows that
-/// the primary has left the queue.
+/// A secondary begins only once its primary has left the queue, which the step `Restoring` shows. Earlier, it would
+/// keep an idle PostgreSQL running.
 pub(super) fn to_restore_secondary(map: &PartitionMap, database: &Database, _: ReplicaId) -> WorkNeed {
     let operation = database.operation.and_then(|id| map.operations.get(&id));
     match operation.filter(|_| database.is_creating()).map(|operation| &operation.step) {

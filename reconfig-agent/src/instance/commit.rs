@@ -61,7 +61,7 @@ impl Instance {
             self.inner.promotion_is_logged_if_primary().await?;
             let waiter = async {
                 let waiter = Waiter::open(&self.inner, deadline).await?;
-                // The standbys are still connecting, so the backend loads the view's catalog entries now instead of after the commit.
+                // Run the query once while the standbys connect, so that its catalog lookups do not delay the barrier.
                 waiter.session.rows(EPOCH, FLUSHED).await.map(|_| waiter)
             };
             let row = self.inner.write_epoch_row(epoch, uuid, deadline);

@@ -160,7 +160,8 @@ impl Inner {
         }
     }
 
-    /// Unlike options on the command line, these end with the next [`Inner::write_settings`] and a reload. Blocking.
+    /// Points the standby at the archive. These settings are in a file, and not on the command line, so that the next
+    /// [`Inner::write_settings`] and a reload remove them. Blocking.
     fn write_replay_overrides(&self) -> Result<(), InstanceError> {
         let host = conninfo_value(&self.paths.archive_sockets().to_string_lossy());
         let upstream = format!("host={host} port=5432 user={SUPERUSER} sslmode=disable gssencmode=disable");

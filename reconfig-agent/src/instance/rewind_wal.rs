@@ -51,8 +51,8 @@ impl Paths {
         link().map_err(InstanceError::file("making hard links to the segments in", &pg_wal))
     }
 
-    /// Leaves `pg_wal` as that of a standby that has received the WAL up to the fork, and no more. Without a file of
-    /// the new timeline, PostgreSQL reads the old one's, and would replay its divergent records. The caller flushes it.
+    /// Puts back the WAL up to the fork, and nothing after it. While PostgreSQL has no file of the new timeline, it reads
+    /// the old timeline's, and would replay the divergent records. The caller flushes the files.
     pub(super) fn restore_wal(&self, fork: RewindFork) -> Result<(), InstanceError> {
         let pg_wal = self.wal();
         let kept = self.kept_wal();

@@ -40,7 +40,8 @@ pub async fn upgrade_as_job(args: UpgradeDatabaseArgs) -> anyhow::Result<()> {
     }
 }
 
-/// A node of the previous release does not know the statement, and a newer one beside it names the release.
+/// Whether some node is too old for jobs. An old node answers with a syntax error, and a new one names the release that
+/// every node needs.
 fn lacks_jobs(error: &anyhow::Error) -> bool {
     has_sqlstate(error, &SqlState::SYNTAX_ERROR)
         || CommandFailure::of(error).message.contains("or later on every node")
