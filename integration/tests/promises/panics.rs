@@ -37,9 +37,10 @@ fn a_new_database_whose_first_sync_hangs_has_its_functions_and_rights() {
             until_problem(&admin, &cluster.nodes()[0], "task_stuck", "tenancy.follow_primaries").await?;
             admin.run_operation("CREATE DATABASE demo.late", HEAL_LIMIT).await?;
             let session = cluster.nodes()[0].app().with_database("late").session().await?;
+            // This comes first, because CREATE ROLE causes a sync of its own.
+            session.run("SET session_replication_role = replica").await?;
             session.run("CREATE ROLE reader").await?;
             ensure!(session.value("SELECT to_regrole('reader')").await?.as_deref() == Some("reader"));
-            session.run("SET session_replication_role = replica").await?;
             Ok(())
         },
     );
