@@ -31,6 +31,8 @@ const STORE_PATIENCE: Duration = Duration::from_secs(600);
 const SECONDARY_CALL_LIMIT: Duration = Duration::from_secs(30);
 /// A standby that replays nothing for this long is stuck.
 const STALL_LIMIT: Duration = Duration::from_secs(1_800);
+/// A secondary gives up sooner, because the whole restore waits for it and it can copy the primary instead.
+const SECONDARY_STALL_LIMIT: Duration = Duration::from_secs(120);
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// The databases on the disk keep this share of it.
 const RESTORE_RESERVE_PERCENT: u64 = 3;
@@ -283,6 +285,10 @@ impl CopyState {
         let (mut replayed, began, total) =
             (restore.replayed.subscribe(), Instant::now(), restore.end.since(base.start));
         let base_bytes = self.outcome.lock().bytes;
+        let stall_limit = match self.purpose {
+            CopyPurpose::Secondary { .. } => SECONDARY_STALL_LIMIT,
+            CopyPurpose::Primary { .. } | CopyPurpose::Proof => STALL_LIMIT,
+        };
         let follow = async {
             let mut reached = base.start;
             while reached < restore.end {
@@ -294,7 +300,7 @@ impl CopyState {
                     Size(reached.since(base.start)),
                     Size(total)
                 ));
-                let further = timeout(STALL_LIMIT, replayed.wait_for(|now| *now > reached)).await;
+                let further = timeout(stall_limit, replayed.wait_for(|now| *now > reached)).await;
                 reached = *further.ok().and_then(Result::ok).ok_or_else(stuck)?;
             }
             Ok::<_, ArchiveError>(())

@@ -15,6 +15,7 @@ use super::{Inner, no_links, process, spawn};
 use quorate_model::{ClusterSetting, CopyProgress};
 use quorate_sql::quote::{config_value, conninfo_value, literal};
 use rustix::process::{Pid, Signal};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -221,7 +222,15 @@ impl Inner {
         self.replay_failure(server).await
     }
 
-    async fn replay_failure(&self, server: &ReplayingServer) -> InstanceError {
+    async fn replay_failure(&self, server: &mut ReplayingServer) -> InstanceError {
+        // A killed postmaster logs nothing, so its last line is no cause.
+        if let Ok(Some(status)) = server.0.try_wait()
+            && status.signal().is_some()
+        {
+            return InstanceError::NotRestored(format!(
+                "PostgreSQL was ended while it replayed the archive ({status}); look for the OOM killer in the kernel's log"
+            ));
+        }
         server.1.flush().await;
         let log = process::end_of_log(&self.paths.log, 0, LOG_BYTES).unwrap_or_default();
         // The walreceiver's end is only a consequence.

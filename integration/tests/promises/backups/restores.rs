@@ -3,7 +3,7 @@
 use super::s3::StoreFault;
 use super::{MARKS, Scene, below, check_marks, marks_up_to, steps};
 use anyhow::{Context, ensure};
-use quorate_integration::admin::{AdminRow, ReplicaRow};
+use quorate_integration::admin::{AdminRow, DatabaseView, ReplicaRow};
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
@@ -12,6 +12,9 @@ use quorate_integration::{
     AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, failpoints, nemesis, process,
     wait, with_cluster,
 };
+use std::time::Duration;
+
+type ReplayFault = fn(&[process::OsProcess]) -> anyhow::Result<()>;
 
 #[test]
 fn a_time_a_name_and_a_position_are_reached_after_a_failover() {
@@ -39,6 +42,24 @@ fn every_kind_of_restore_reaches_its_point() {
 #[ignore = "make soak"]
 fn soak_every_kind_of_restore_follows_restores_in_place() {
     restore_in_every_way(true);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_restore_outlives_a_hung_secondary_and_explains_a_killed_primary() {
+    let limit = Some(Duration::from_secs(480));
+    with_cluster(
+        ClusterOptions { nodes: 3, archive: true, limit, ..ClusterOptions::default() },
+        async |cluster| {
+            let scene = Scene::around(cluster).await?;
+            scene.wait("ok").await?;
+            steps! {
+                a_secondary_whose_replay_fails_copies_the_primary(cluster, &scene, process::stop);
+                a_killed_replay_of_the_primary_names_the_signal(cluster, &scene);
+            }
+            Ok(())
+        },
+    );
 }
 
 #[test]
@@ -80,7 +101,7 @@ fn a_repeated_restore_gives_the_server_that_it_created_its_settings() {
 
 fn restore_in_every_way(repeats_quick_steps: bool) {
     // Two steps wait out limits of the daemon: for a drop's log, and for a lost node.
-    let limit = Some(std::time::Duration::from_secs(360));
+    let limit = Some(Duration::from_secs(360));
     let options = ClusterOptions { archive: true, failpoints: true, limit, ..ClusterOptions::default() };
     with_cluster(options, async |cluster| {
         let mut scene = Scene::around(cluster).await?;
@@ -89,7 +110,7 @@ fn restore_in_every_way(repeats_quick_steps: bool) {
         steps! {
             a_secondary_archives_without_archive_command(&scene);
             the_directory_is_not_mounted(cluster, &scene);
-            a_secondary_whose_replay_fails_copies_the_primary(cluster, &scene);
+            a_secondary_whose_replay_fails_copies_the_primary(cluster, &scene, process::kill);
         }
         if repeats_quick_steps {
             steps! {
@@ -153,22 +174,51 @@ async fn the_secondaries_read_the_directory_too(cluster: &Cluster, scene: &Scene
     scene.drop_copy(&copy).await
 }
 
-async fn a_secondary_whose_replay_fails_copies_the_primary(
+/// Begins a restore to `copies.mixed`, and gives the fault to the first of these replicas that replays the archive.
+async fn interrupt_replay(
+    cluster: &Cluster,
+    scene: &Scene,
+    key: &str,
+    candidates: fn(&DatabaseView) -> Vec<&ReplicaRow>,
+    fault: ReplayFault,
+) -> anyhow::Result<(String, ReplicaRow)> {
+    let statement = "RESTORE DATABASE demo.app TO copies.mixed";
+    let operation = operations::begin(cluster.nodes(), statement, key).await?;
+    let (victim, standby) = wait::until("a replica replays", OPERATION_LIMIT, async || {
+        let view = scene.admin.database("copies.mixed").await?;
+        let running = |replica: &ReplicaRow| (replica.clone(), process::of_instance(&replica.data_directory));
+        Ok(candidates(&view).into_iter().map(running).find(|(_, processes)| !processes.is_empty()).ok_or(()))
+    })
+    .await?;
+    fault(&standby)?;
+    ensure!(origin_of(&victim).is_none(), "the replica was complete before the fault");
+    Ok((operation, victim))
+}
+
+async fn a_killed_replay_of_the_primary_names_the_signal(
     cluster: &Cluster,
     scene: &Scene,
 ) -> anyhow::Result<()> {
+    // A primary waits for no other replica, so only a long replay leaves the time to kill it.
+    scene.app.session().await?.run("CREATE TABLE filler AS SELECT generate_series(1, 1000000)").await?;
+    let (operation, _) =
+        interrupt_replay(cluster, scene, "killed", |view| Vec::from_iter(view.primary()), process::kill)
+            .await?;
+    let failure = scene.admin.wait_operation(&operation, OPERATION_LIMIT).await.err().context("a failure")?;
+    ensure!(failure.to_string().contains("SIGKILL"), "{failure}");
+    Ok(())
+}
+
+async fn a_secondary_whose_replay_fails_copies_the_primary(
+    cluster: &Cluster,
+    scene: &Scene,
+    fault: ReplayFault,
+) -> anyhow::Result<()> {
+    const STALL_LIMIT: Duration = Duration::from_secs(120);
     let mark = scene.mark().await?;
-    let statement = "RESTORE DATABASE demo.app TO copies.mixed";
-    let operation = operations::begin(cluster.nodes(), statement, "mixed").await?;
-    let (victim, standby) = wait::until("a secondary replays", OPERATION_LIMIT, async || {
-        let view = scene.admin.database("copies.mixed").await?;
-        let running = |replica: &ReplicaRow| (replica.clone(), process::of_instance(&replica.data_directory));
-        Ok(view.secondaries().map(running).find(|(_, processes)| !processes.is_empty()).ok_or(()))
-    })
-    .await?;
-    process::kill(&standby)?;
-    ensure!(origin_of(&victim).is_none(), "the secondary was complete before it was killed");
-    scene.admin.wait_operation(&operation, OPERATION_LIMIT).await?;
+    let (operation, victim) =
+        interrupt_replay(cluster, scene, "mixed", |view| view.secondaries().collect(), fault).await?;
+    scene.admin.wait_operation(&operation, STALL_LIMIT + OPERATION_LIMIT).await?;
     ensure!(origin_of(&victim).as_deref() == Some("base backup"), "{:?}", origin_of(&victim));
     let view = cluster.wait_healthy("copies.mixed", 3, HEAL_LIMIT).await?;
     ensure!(copies::agree(&view, MARKS).await? == marks_up_to(mark.1));
@@ -235,7 +285,7 @@ async fn in_place_and_undone(scene: &Scene) -> anyhow::Result<()> {
     session.run("DELETE FROM marks WHERE mark > 1").await?;
     let meanwhile = backups::as_of(std::time::SystemTime::now());
     // The map counts in milliseconds.
-    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    tokio::time::sleep(Duration::from_millis(2)).await;
     scene.run("UNDO RESTORE DATABASE demo.app").await?;
     ensure!(session.run("SELECT 1").await.is_err(), "a session goes on with the restored data");
     check_marks(&scene.app, good.1 + 1).await?;
