@@ -31,7 +31,10 @@ const COLUMNS: &[Column] = &[
         "none, starting, ok, gap, failing, damaged or unknown; of an archive that has ended, dropped, ended or purged.",
     ),
     text("restorable_from", "The earliest time that can be restored."),
-    text("restorable_until", "The archive has every commit that was acknowledged by this time."),
+    text(
+        "restorable_until",
+        "The archive has every commit that was acknowledged by this time. NULL for a sleeping database, whose archive is complete if its state is ok.",
+    ),
     text("gaps", "The times in between that cannot be restored, or NULL."),
     text("last_base", "When the last usable base backup ended."),
     int(
