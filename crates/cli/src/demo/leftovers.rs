@@ -59,7 +59,7 @@ pub async fn stop_leftovers(directory: &Path, progress: &impl Fn(&str)) -> anyho
     if left.is_empty() {
         return Ok(());
     }
-    progress(&format!("ending {} nodes that an earlier demo left", left.len()));
+    progress(&format!("ending the nodes that still run in this directory: {}", left.len()));
     signal_all(&left, Signal::TERM);
     signal_all(&left, Signal::CONT);
     let began = Instant::now();
