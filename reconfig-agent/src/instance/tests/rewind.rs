@@ -179,7 +179,8 @@ async fn a_rewind_recovers_again_if_the_control_file_cannot_be_read() {
     parted.primary.prepare_source().await.unwrap();
 
     let [program, marks] = ["bin/pg_controldata", "marks"].map(|name| parted.world.path().join(name));
-    let (real, failed) = (fs::read_link(&program).unwrap(), marks.join("failed"));
+    let real = fs::read_link(&program).unwrap();
+    let failed = marks.join("failed");
     let fail_once =
         format!("#!/bin/sh\nmkdir {} 2>&- && exit 1\nexec {} \"$@\"\n", failed.display(), real.display());
     fs::remove_file(&program).unwrap();

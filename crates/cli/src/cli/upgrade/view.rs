@@ -229,7 +229,8 @@ pub mod tests {
     #[test]
     fn the_end_of_a_watch_awaits_the_wakes_under_way_and_no_later_ones() {
         let is_healthy_at_end = |phases: [&str; 3]| {
-            let (began, mut sleepers) = (Instant::now(), RecentSleepers::default());
+            let began = Instant::now();
+            let mut sleepers = RecentSleepers::default();
             let look = |sleepers: &mut RecentSleepers, index: usize| {
                 let shown = cluster("", &format!("phase={},open=false", phases[index]), "state=stopped", &[]);
                 let now = began + Duration::from_secs(index as u64);
