@@ -258,11 +258,12 @@ bench-history: ## a report: what sampling sessions costs, and how long pages tak
 		$(QUORATE) $(CARGO_TARGET_DIR)/release/examples/week $(or $(N),10)
 
 AWAKE_COUNTS := 3,30,100
-bench-tenants: ## a report: 3, 30 and 100 awake databases, then 1,000 tenants that sleep, to integration/benchmarks (AWAKE=30 or N=50: one part, only shown)
+bench-tenants: ## a report: 3, 30 and 100 awake databases, then 1,000 tenants that sleep, to integration/benchmarks (AWAKE=30 or N=50: one part, only shown; PREVIOUS=1: the previous release too)
 	@scripts/setup --no-python
 	$(CACHED) release $(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-tenants
 ifndef N
-	base=$$(scripts/previous-release --release) && $(CARGO_TARGET_DIR)/release/bench-tenants --base "$$base" \
+	$(if $(PREVIOUS),base=$$(scripts/previous-release --release);) \
+	$(CARGO_TARGET_DIR)/release/bench-tenants $(if $(PREVIOUS),--base "$$base") \
 		--awake $(if $(AWAKE),$(AWAKE),$(AWAKE_COUNTS) --document integration/benchmarks/density.md)
 endif
 ifndef AWAKE
