@@ -199,8 +199,10 @@ pub struct AckObserver {
     pending: Option<Lsn>,
     streaming: bool,
     batching: BatchedFeed,
-    /// The end of the WAL received from the primary.
+    /// The end of the WAL received from the primary on the current timeline.
     shipped: Option<Lsn>,
+    /// Whether the first read with such WAL has been forwarded.
+    is_fed: bool,
     learner_delay: LearnerDelay,
 }
 
@@ -212,6 +214,7 @@ impl AckObserver {
             streaming: false,
             batching: BatchedFeed::default(),
             shipped: None,
+            is_fed: false,
             learner_delay: LearnerDelay::default(),
         }
     }
@@ -234,7 +237,10 @@ impl RelayObserver for AckObserver {
     fn on_event(&mut self, event: ReplicationEvent) {
         match event {
             ReplicationEvent::CopyBothBegan => self.set_streaming(true),
-            ReplicationEvent::CopyBothEnded => self.set_streaming(false),
+            ReplicationEvent::CopyBothEnded => {
+                self.set_streaming(false);
+                self.shipped = None;
+            }
             ReplicationEvent::WalGone => {}
             ReplicationEvent::Flushed { flush } => {
                 self.standby.as_ref().inspect(|standby| standby.read_index.raise(flush));
@@ -263,7 +269,7 @@ impl RelayObserver for AckObserver {
     }
 
     fn holds_until(&mut self) -> Option<Instant> {
-        let (standby, shipped) = (self.standby.as_ref()?, self.shipped?);
+        let (standby, shipped) = (self.standby.as_ref()?, self.shipped.filter(|_| self.is_fed)?);
         // Only voters are batched, so the quorum's lock can be skipped.
         if standby.takes_turns() {
             return None;
@@ -275,6 +281,7 @@ impl RelayObserver for AckObserver {
     }
 
     fn read_from_primary(&mut self, bytes: usize) {
+        self.is_fed = self.shipped.is_some();
         if self.streaming && self.standby.as_ref().is_some_and(|s| s.takes_turns()) {
             self.batching.fed(bytes, Instant::now());
         }
@@ -336,6 +343,30 @@ mod tests {
         assert_eq!(quorum.highest_flush(), Lsn(12));
         drop(observer);
         assert_eq!(quorum.highest_flush(), Lsn(12));
+    }
+
+    /// Only a learner that is known to stream can replace the silent voter.
+    #[test]
+    fn the_first_wal_of_each_stream_reaches_a_learner_although_its_voter_is_silent() {
+        let quorum = Arc::default();
+        let standby = |id| Arc::new(StandbyAcks::new(ReplicaId(id), Arc::default(), &quorum, false));
+        let mut voter = AckObserver::new(Some(standby(2)));
+        quorum.set(1, [(ReplicaId(2), voter.standby.clone().unwrap())].into(), BTreeSet::new());
+        voter.on_event(ReplicationEvent::CopyBothBegan);
+        let mut learner = AckObserver::new(Some(standby(3)));
+        for timeline in [1, 2] {
+            learner.on_event(ReplicationEvent::CopyBothBegan);
+            assert_eq!(learner.holds_until(), None, "the start of timeline {timeline}");
+            learner.read_from_primary(8);
+            let held = [10, 20].map(|end| {
+                learner.on_event(ReplicationEvent::Received { end: Lsn(end), shipped: Some(Lsn(end)) });
+                let is_held = learner.holds_until().is_some();
+                learner.read_from_primary(10);
+                is_held
+            });
+            assert_eq!(held, [false, true], "timeline {timeline}");
+            learner.on_event(ReplicationEvent::CopyBothEnded);
+        }
     }
 
     #[tokio::test]
