@@ -269,7 +269,8 @@ impl RelayObserver for AckObserver {
     }
 
     fn holds_until(&mut self) -> Option<Instant> {
-        let (standby, shipped) = (self.standby.as_ref()?, self.shipped.filter(|_| self.is_fed)?);
+        let standby = self.standby.as_ref()?;
+        let shipped = self.shipped.filter(|_| self.is_fed)?;
         // Only voters are batched, so the quorum's lock can be skipped.
         if standby.takes_turns() {
             return None;
