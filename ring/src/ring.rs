@@ -63,7 +63,8 @@ impl Ring {
         let (started_tx, started) = oneshot::channel();
         let of_thread = Arc::clone(&shared);
         std::thread::Builder::new().name("ring".into()).spawn(move || {
-            raise_priority();
+            // The ring needs little CPU but is sensitive to delay.
+            quorate_tasks::raise_thread_priority(10);
             match attach(socket) {
                 Ok((runtime, udp)) => {
                     let driver = Driver::new(config, udp, ThisMachine, leases, event_tx, of_thread);
@@ -161,12 +162,4 @@ fn attach(socket: UdpSocket) -> io::Result<(Runtime, Udp)> {
         Udp::attach(socket)?
     };
     Ok((runtime, udp))
-}
-
-/// Raises the thread's priority if permitted. The ring needs little CPU but is sensitive to delay.
-fn raise_priority() {
-    const NICE: i32 = -10;
-    if let Err(error) = rustix::process::nice(NICE) {
-        tracing::debug!(%error, "the ring's thread keeps its priority");
-    }
 }

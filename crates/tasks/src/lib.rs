@@ -7,6 +7,7 @@ mod backoff;
 mod current;
 mod driver;
 mod keyed;
+mod priority;
 mod queue;
 mod registry;
 mod runtime;
@@ -22,6 +23,7 @@ pub use driver::{
     spawn_once_on,
 };
 pub use keyed::KeyedTasks;
+pub use priority::{raise_thread_priority, usual_nice};
 pub use queue::{MAX_WAITING_WORK, WorkKind, WorkLimits, WorkLoad, WorkQueue, WorkQueueFull, WorkTicket};
 pub use registry::{
     PlantedFault, TaskPanic, critical_end, panics, plant_fault, snapshot, stuck_critical_task,

@@ -6,7 +6,7 @@
 
 use super::error::InstanceError;
 use super::user::OsUser;
-use quorate_tasks::{Task, begin_run};
+use quorate_tasks::{Task, begin_run, raise_thread_priority, usual_nice};
 use rustix::process::{Pid, Signal};
 use std::io;
 use std::path::Path;
@@ -21,6 +21,9 @@ const ENVIRONMENT: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "TZ"];
 
 /// Requests that wait for the thread; a fork takes about a millisecond.
 const QUEUE_LIMIT: usize = 64;
+
+/// From the highest nice value to the lowest.
+const ALL_NICE_STEPS: i32 = 39;
 
 struct Request {
     command: Command,
@@ -44,7 +47,7 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
     if let Some((uid, gid)) = user.switch() {
         command.uid(uid).gid(gid);
     }
-    let daemon = rustix::process::getpid();
+    let (daemon, nice) = (rustix::process::getpid(), usual_nice());
     // SAFETY: between fork and exec the closure makes system calls only and touches no lock and no heap. It runs
     // after the change of user, which would have cleared the death signal.
     unsafe {
@@ -58,6 +61,8 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
             if rustix::process::getppid() != Some(daemon) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
+            // The thread that forks has a raised priority.
+            let _ = rustix::process::setpriority_process(None, nice);
             // The daemon's allocator turns them off, and children inherit that.
             let _ = rustix::thread::disable_transparent_huge_pages(false);
             // Best effort: descriptors of the daemon are close-on-exec anyway.
@@ -102,10 +107,9 @@ fn spawner() -> io::Result<mpsc::Sender<Request>> {
 }
 
 async fn serve(mut requests: mpsc::Receiver<Request>) {
-    // Children inherit this thread's priority. They get the one that the daemon was started with, its main thread's.
-    if let Ok(usual) = rustix::process::getpriority_process(Some(rustix::process::getpid())) {
-        let _ = rustix::process::setpriority_process(None, usual);
-    }
+    // A fork locks the daemon's memory map. If this thread waits for a processor meanwhile, every other thread stops at
+    // its next page fault, and peers take the node for lost.
+    raise_thread_priority(ALL_NICE_STEPS);
     while let Some(mut request) = requests.recv().await {
         let _run = begin_run();
         let _runtime = request.runtime.enter();
@@ -141,6 +145,24 @@ mod tests {
         let ignored = said.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
         let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
         assert_eq!(ignored & (1 << (libc::SIGQUIT - 1)), 0, "{ignored:x}");
+    }
+
+    #[tokio::test]
+    async fn the_thread_that_forks_has_the_highest_priority_and_children_the_usual_one() {
+        let highest = std::thread::spawn(|| {
+            (-20..=usual_nice()).find(|nice| rustix::process::setpriority_process(None, *nice).is_ok())
+        });
+        let mut command = command(Path::new("nice"), &OsUser::for_instances().unwrap(), Signal::QUIT);
+        command.stdout(Stdio::piped());
+        let said = spawn(command).await.unwrap().wait_with_output().await.unwrap().stdout;
+        assert_eq!(String::from_utf8_lossy(&said).trim(), usual_nice().to_string());
+
+        let mut threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        let is_spawner =
+            |path: &Path| std::fs::read(path.join("comm")).is_ok_and(|name| name == b"spawner\n");
+        let id = threads.find(|thread| is_spawner(&thread.path())).unwrap().file_name();
+        let nice = rustix::process::getpriority_process(Pid::from_raw(id.to_str().unwrap().parse().unwrap()));
+        assert_eq!(nice.ok(), highest.join().unwrap());
     }
 
     #[tokio::test]

@@ -67,10 +67,7 @@ fn overridden(file: &Config, advertise: Option<&str>, set: &[String]) -> anyhow:
 /// Its threads go before the instances, if permitted. They run Raft and answer for the node: were they to wait behind
 /// hundreds of backends, a busy node would count as lost, and its failovers would make others busier.
 fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    /// As far as the unit file's `LimitNICE` allows.
-    const AHEAD: i32 = 5;
-    let nice = rustix::process::getpriority_process(None).unwrap_or_default() - AHEAD;
-    let go_ahead = move || _ = rustix::process::setpriority_process(None, nice);
+    let go_ahead = || quorate_tasks::raise_thread_priority(5);
     quorate_tasks::runtime_builder(CONTROL_THREADS).on_thread_start(go_ahead).build()
 }
 
