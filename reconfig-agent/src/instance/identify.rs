@@ -40,7 +40,8 @@ async fn identify<T: FromStr>(sockets: &Path, wanted_column: usize) -> Result<T,
     read_until(&mut stream, b'Z').await?;
     stream.write_all(&query("IDENTIFY_SYSTEM").map_err(failed)?).await.map_err(failed)?;
     let row = read_until(&mut stream, b'D').await?;
-    // Terminate keeps the server from logging a lost connection.
+    // The server logs a lost connection unless it can send its whole answer, and then gets Terminate.
+    read_until(&mut stream, b'Z').await?;
     let _ = stream.write_all(&message(b'X', b"")).await;
     column(&row, wanted_column)
         .and_then(|text| str::from_utf8(text).ok()?.parse().ok())

@@ -66,21 +66,28 @@ struct Size {
     asked: Option<(Instant, Lsn)>,
 }
 
-/// The highest timeline that replay was seen on since the start: it never goes back.
+/// The highest timeline that replay was seen on since the start, and where replay was just before that, if known.
+/// Neither goes back.
 #[derive(Default)]
-pub struct TimelineCache(Mutex<Timeline>);
+pub struct TimelineCache(Mutex<(Timeline, Option<Lsn>)>);
 
 impl TimelineCache {
     pub fn seen(&self) -> Timeline {
-        *self.0.lock()
+        self.0.lock().0
     }
 
-    pub fn see(&self, timeline: Timeline) {
-        *self.0.lock() = timeline;
+    /// The timeline, if replay has not moved since it was seen.
+    pub fn seen_at(&self, replayed: Lsn) -> Option<Timeline> {
+        let (timeline, at) = *self.0.lock();
+        (at == Some(replayed)).then_some(timeline)
+    }
+
+    pub fn see(&self, timeline: Timeline, replayed: Option<Lsn>) {
+        *self.0.lock() = (timeline, replayed);
     }
 
     pub fn clear(&self) {
-        *self.0.lock() = Timeline::default();
+        self.see(Timeline::default(), None);
     }
 }
 
@@ -185,7 +192,7 @@ impl Inner {
         let (receive_lsn, replay_lsn) = (row.maybe(4)?, row.maybe(5)?);
         let (flush_lsn, timeline) = if in_recovery {
             let farthest = self.backlog.at_least(receive_lsn.max(replay_lsn).unwrap_or_default());
-            (farthest, self.replayed_timeline().await?)
+            (farthest, self.timeline_at(replay_lsn).await?)
         } else {
             (row.lsn(6)?, timeline_of(&row, 7)?)
         };

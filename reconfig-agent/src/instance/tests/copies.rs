@@ -276,6 +276,29 @@ async fn a_held_stream_delays_neither_position_nor_promotion() {
     assert_eq!(promoted.lsn, end.lsn);
 }
 
+/// Between two timelines, only a walsender knows on which one the replay is.
+#[tokio::test(flavor = "multi_thread")]
+async fn samples_of_a_standby_that_waits_for_a_timeline_start_one_walsender_and_log_no_error() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let (standby, relay) = world.standby(2, &primary).await;
+    caught_up(&standby, &primary).await;
+    relay.cut();
+    standby.position().await.unwrap();
+    let client = connect(&standby, "postgres").await;
+    client.batch_execute("ALTER SYSTEM SET log_replication_commands = on").await.unwrap();
+    client.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    eventually("the reload", async || value(&client, "SHOW log_replication_commands").await == "on").await;
+    std::fs::write(standby.paths().data.join("pg_wal/00000003.history"), "1\t0/1\tx\n").unwrap();
+    for _ in 0..10 {
+        assert_eq!(standby.progress().await.unwrap().timeline, Timeline(1));
+    }
+    stop(&standby).await;
+    let log = std::fs::read_to_string(&standby.paths().log).unwrap();
+    assert_eq!(log.matches("command: IDENTIFY_SYSTEM").count(), 1, "{log}");
+    assert!(!log.contains("connection to client lost"), "{log}");
+}
+
 /// The new timeline is in a history file but in no record, and must still be reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_that_was_begun_is_not_forgotten() {
