@@ -36,9 +36,11 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     if !is_mine(view, database, progress) {
         return take_over(view, database);
     }
+    // After a power cut, hundreds of replicas wait for their start. They have no position to ask for again.
+    let is_queued = |r: ReplicaId| view.report(r).is_some_and(|report| report.details.is_queued);
     let mut acts: Vec<Decision> = database
         .copies()
-        .filter(|r| progress.fences.get(r).is_none_or(|f| f.position.is_none()))
+        .filter(|r| progress.fences.get(r).is_none_or(|f| f.position.is_none() && !is_queued(*r)))
         .filter_map(|r| order(view, database, progress, r, OrderAction::Fence))
         .collect();
     let awaited = awaited(view, database, progress);

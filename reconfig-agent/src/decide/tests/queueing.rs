@@ -73,6 +73,25 @@ fn queued_starts_are_no_loss_of_the_quorum() {
 }
 
 #[test]
+fn a_queued_replica_is_fenced_once_and_asked_again_when_it_starts() {
+    for (has_replied, is_queued, is_fenced) in [(false, true, true), (true, true, false), (true, false, true)]
+    {
+        let mut world = World::new(3);
+        world.map.databases.get_mut(&world.id).unwrap().phase = Phase::Electing { coordinator: world.me };
+        let replica = world.db().current.primary;
+        let mut reports = world.reports();
+        reports.get_mut(&replica).unwrap().report.details.is_queued = is_queued;
+        let mut progress = TermProgress::new(world.db().epoch.term());
+        let reply =
+            Fenced { position: None, role: InstanceRole::Standby, lease_left_ms: 0, note: String::new() };
+        progress.fences.extend(has_replied.then_some((replica, reply)));
+        let acts = failover::electing(&world.view(&reports), world.db(), &progress);
+        let is_its_order = |act: &Decision| matches!(act, Decision::Order(order) if order.replica == replica);
+        assert_eq!(acts.iter().any(is_its_order), is_fenced, "{has_replied}, {is_queued}");
+    }
+}
+
+#[test]
 fn a_queued_replica_is_not_replaced() {
     for is_given_up in [needs_replacement, is_lost_for_good] {
         let mut world = World::new(3);
