@@ -30,7 +30,7 @@ const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
 /// Work that has not advanced for this long is reported, although it goes on.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
 /// An election that takes longer waits for something other than a processor.
-const LONGEST_ELECTION: Duration = Duration::from_secs(20);
+const LONGEST_ELECTION: Duration = Duration::from_secs(60);
 
 /// Gives up the place of a replica's first start, unless the replica still waits for an election.
 ///

@@ -65,11 +65,11 @@ impl WorkLimits {
     }
 
     /// How long work keeps its place if it begins while `running` others of its kind go on. On an overloaded machine
-    /// all of them overrun, and turns of a fixed length would admit work faster than it ends.
+    /// all of them overrun, so the turns double until work is admitted no faster than it ends.
     pub(super) fn turn_for(self, kind: WorkKind, running: usize) -> Option<Duration> {
-        const MOST_TURNS: usize = 8;
-        let turns = (1 + running / self.short_places()).min(MOST_TURNS);
-        kind.shortest_turn().map(|turn| turn * turns as u32)
+        const LONGEST_TURN: Duration = Duration::from_secs(32);
+        let factor = 2u32.saturating_pow((running / self.short_places()) as u32);
+        kind.shortest_turn().map(|turn| turn.saturating_mul(factor).min(LONGEST_TURN))
     }
 
     /// How much work of this kind may run at once, with or without a place.

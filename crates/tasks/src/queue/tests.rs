@@ -156,19 +156,18 @@ fn no_kind_starves_behind_work_that_keeps_coming_and_never_ends() {
     }
 }
 
-#[test]
-fn starts_that_slow_each_other_down_do_not_pile_up() {
+/// Each start needs the whole machine for `work_ms`, and gets an equal share.
+fn most_starts_at_once(work_ms: f64) -> usize {
     const TICK_MS: u64 = 10;
     let mut schedule = WorkSchedule::default();
     for _ in 0..200 {
         schedule.add(QuorumStart, 0, Duration::ZERO).unwrap();
     }
-    // Each start needs the whole machine for half a second, and gets an equal share.
     let mut work_left_ms = BTreeMap::new();
     let mut most_at_once = 0;
     for now in (0..).map(|tick| Duration::from_millis(tick * TICK_MS)) {
         work_left_ms
-            .extend(std::iter::from_fn(|| schedule.admit_next(LIMITS, now)).map(|number| (number, 500.0)));
+            .extend(std::iter::from_fn(|| schedule.admit_next(LIMITS, now)).map(|number| (number, work_ms)));
         if work_left_ms.is_empty() {
             break;
         }
@@ -179,7 +178,15 @@ fn starts_that_slow_each_other_down_do_not_pile_up() {
             schedule.remove(QuorumStart, number);
         }
     }
-    assert!(most_at_once <= 6, "{most_at_once}");
+    most_at_once
+}
+
+#[test]
+fn starts_that_slow_each_other_down_do_not_pile_up() {
+    for (work_ms, limit) in [(500.0, 6), (4_000.0, 16)] {
+        let most_at_once = most_starts_at_once(work_ms);
+        assert!(most_at_once <= limit, "{most_at_once} starts of {work_ms} ms");
+    }
 }
 
 #[test]
