@@ -13,6 +13,8 @@ use tokio::time::{Instant, timeout};
 /// A process that has not answered by then spins, or its machine is of no use.
 const STARVED_LIMIT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(40);
+/// The pause after a look that found a lack of processors. A look reads a file for each of the instance's processes.
+const STARVED_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Of the postmaster's children that were born after a login began, one of the first so many is its backend.
 const CANDIDATES: usize = 3;
 
@@ -98,7 +100,7 @@ async fn wait<T>(
         if !is_ready && !was_ready {
             break;
         }
-        (next_look, was_ready) = (LOOK_INTERVAL, is_ready);
+        (next_look, was_ready) = (if is_ready { STARVED_LOOK_INTERVAL } else { LOOK_INTERVAL }, is_ready);
     }
     None
 }
@@ -128,6 +130,17 @@ mod tests {
         assert_eq!(looks, 2);
         assert_eq!(wait(short..Duration::MAX, sleep(5 * short), || true).await, Some(()));
         assert_eq!(wait(short..3 * short, pending::<()>(), || true).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_starved_instance_is_looked_at_twice_a_second() {
+        let mut looks = 0;
+        let is_starved = || {
+            looks += 1;
+            true
+        };
+        wait(Duration::from_secs(1)..Duration::from_secs(10), pending::<()>(), is_starved).await;
+        assert_eq!(looks, 20);
     }
 
     #[test]
