@@ -100,7 +100,8 @@ impl Agent {
         let was_stalled = meter.reading().is_stalled;
         meter.observe(&sample, now, is_excused);
         let reading = meter.reading();
-        let checks = meter.take_due_checks(now);
+        // Under overload, a reconnect would cut streams that are still opening, and start two more processes.
+        let checks = meter.take_due_checks(now, if is_overloaded { STARVED_GRACE } else { Duration::ZERO });
         drop(progress);
         if reading.is_stalled != was_stalled {
             self.0.changed.notify_one();

@@ -200,12 +200,13 @@ impl ProgressMeter {
         working < needed && working + unfed >= needed
     }
 
-    pub fn take_due_checks(&mut self, now: Instant) -> Vec<DueCheck> {
+    /// Each check is put off by `delay`.
+    pub fn take_due_checks(&mut self, now: Instant, delay: Duration) -> Vec<DueCheck> {
         let is_urgent =
             Duration::from_millis(self.reading.commit_pause_ms) >= 2 * CHECK_AFTER + self.patience;
         let mut due = Vec::new();
         for (standby, window) in &mut self.standbys {
-            if window.check_at.take_if(|at| *at <= now).is_some() {
+            if window.check_at.take_if(|at| *at + delay <= now).is_some() {
                 due.push(DueCheck { standby: *standby, is_urgent, since: window.since });
             }
         }
@@ -260,6 +261,7 @@ mod tests {
         is_reachable: bool,
         is_excused: bool,
         patience: Duration,
+        check_delay: Duration,
     }
 
     #[derive(Default)]
@@ -282,6 +284,7 @@ mod tests {
         is_reachable: true,
         is_excused: false,
         patience: Duration::ZERO,
+        check_delay: Duration::ZERO,
     };
     const IDLE: Trial = Trial { acknowledged: |_| [END; 2], ..BLACK_HOLE };
 
@@ -303,7 +306,7 @@ mod tests {
                 refused_for: Duration::from_millis((trial.refused_for)(ms)),
             };
             meter.observe(&sample, now, |_| trial.is_excused);
-            for check in meter.take_due_checks(now) {
+            for check in meter.take_due_checks(now, trial.check_delay) {
                 let found = match (trial.received)(ms) {
                     Some(bytes) => TunnelCheckOutcome::Ready(bytes),
                     None if check.is_urgent && !trial.is_reachable => TunnelCheckOutcome::Unreachable,
@@ -326,6 +329,12 @@ mod tests {
         assert_eq!(outcome.last.quorum_wait_ms, 10_000);
         assert_eq!(run(Trial { patience: Duration::from_secs(2), ..BLACK_HOLE }).stalled_at, Some(4_750));
         assert_eq!(run(Trial { is_excused: true, ..BLACK_HOLE }).stalled_at, None);
+    }
+
+    #[test]
+    fn a_delay_puts_off_every_check() {
+        let outcome = run(Trial { check_delay: Duration::from_secs(3), ..BLACK_HOLE });
+        assert_eq!(outcome.checks, [4_000, 8_250]);
     }
 
     #[test]
