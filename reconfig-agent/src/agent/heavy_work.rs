@@ -30,25 +30,32 @@ const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
 /// Work that has not advanced for this long is reported, although it goes on.
 const STALLED_AFTER: Duration = Duration::from_secs(600);
 /// An election that takes longer waits for something other than a processor.
-const LONGEST_ELECTION: Duration = Duration::from_secs(60);
+const LONGEST_ELECTION: Duration = Duration::from_secs(20);
+const LONGEST_OVERLOADED_ELECTION: Duration = Duration::from_secs(60);
 
 /// Gives up the place of a replica's first start, unless the replica still waits for an election.
 ///
 /// If starts gave up their places at once, they would outrun the elections after a power cut, and the waiting instances
 /// would overload the machine.
-pub(super) fn release_start_place(replica: &LocalReplica, record: Option<&Database>, is_streaming: bool) {
+pub(super) fn release_start_place(
+    replica: &LocalReplica,
+    record: Option<&Database>,
+    is_streaming: bool,
+    is_overloaded: bool,
+) {
     let can_elect = record
         .is_some_and(|record| !record.is_following() && !matches!(record.phase, Phase::QuorumLost { .. }));
     let mut state = replica.state();
     let awaits_election =
         can_elect && state.run == RunState::Running && state.leading.is_none() && !is_streaming;
-    state.start_place.take_if(|(_, started_at)| !awaits_election || started_at.elapsed() >= LONGEST_ELECTION);
+    let limit = if is_overloaded { LONGEST_OVERLOADED_ELECTION } else { LONGEST_ELECTION };
+    state.start_place.take_if(|(_, started_at)| !awaits_election || started_at.elapsed() >= limit);
 }
 
-pub(super) fn work_limits(map: &PartitionMap, processors: usize) -> WorkLimits {
+pub(super) fn work_limits(map: &PartitionMap, processors: usize, is_overloaded: bool) -> WorkLimits {
     let rebuilds = map.integer_setting(SettingOwner::Cluster, &REBUILDS_PER_NODE) as usize;
     let moves = map.integer_setting(SettingOwner::Cluster, &MOVES_AT_ONCE) as usize;
-    WorkLimits { processors, copies: rebuilds + moves }
+    WorkLimits { processors, copies: rebuilds + moves, is_overloaded }
 }
 
 /// Marks a replica as queued. The end of the wait counts as progress.
@@ -125,7 +132,8 @@ impl Agent {
     }
 
     fn advance_queue(&self) -> NextRun {
-        let due = self.work_queue().advance(work_limits(&self.map(), self.0.host.processors()));
+        let limits = work_limits(&self.map(), self.0.host.processors(), self.verdicts().is_overloaded);
+        let due = self.work_queue().advance(limits);
         let loads = WorkKind::ALL.map(|kind| self.work_queue().load(kind));
         for load in loads {
             gauge!(WORK_WAITING, "kind" => load.kind.name()).set(load.waiting as f64);

@@ -126,7 +126,7 @@ impl Agent {
         stop: CancellationToken,
     ) -> Agent {
         let watch = map.watch();
-        let work_limits = heavy_work::work_limits(&watch.borrow(), host.processors());
+        let work_limits = heavy_work::work_limits(&watch.borrow(), host.processors(), false);
         let agent = Agent(Arc::new(Inner {
             node,
             upstreams: host.upstreams(),

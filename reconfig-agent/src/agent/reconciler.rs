@@ -181,7 +181,7 @@ impl Agent {
             // A failed start changes the process and the tunnel too; that must not cut the backoff short.
             let failed = outcome.is_err();
             let is_streaming = tunnel.borrow().is_some();
-            release_start_place(&replica, record.as_ref(), is_streaming);
+            release_start_place(&replica, record.as_ref(), is_streaming, self.verdicts().is_overloaded);
             let is_settled = has_leader && is_streaming && matches!(outcome, Ok(ReconcileResult::Attached));
             let wait = match outcome {
                 Ok(ReconcileResult::Gone) => break,

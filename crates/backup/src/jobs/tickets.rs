@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn standbys_back_up_in_the_order_of_their_arrival() {
-        let queue = WorkQueue::new(WorkLimits { processors: 2, copies: 4 });
+        let queue = WorkQueue::new(WorkLimits { processors: 2, copies: 4, is_overloaded: false });
         let mut standbys: [JobTickets; 3] = Default::default();
         let mut offer =
             |index: usize, due: &[((), WorkKind)]| standbys[index].offer(&queue, due, &Arc::default());

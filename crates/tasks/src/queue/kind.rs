@@ -47,6 +47,8 @@ pub struct WorkLimits {
     pub processors: usize,
     /// How many rebuilt and moved replicas the cluster's settings let a node receive at once.
     pub copies: usize,
+    /// Most nodes are slow.
+    pub is_overloaded: bool,
 }
 
 impl WorkLimits {
@@ -65,11 +67,12 @@ impl WorkLimits {
     }
 
     /// How long work keeps its place if it begins while `running` others of its kind go on. On an overloaded machine
-    /// all of them overrun, so the turns double until work is admitted no faster than it ends.
+    /// all of them overrun, so the turns double. Without overload they soon stop growing, because the work then waits
+    /// for something that other work may not need.
     pub(super) fn turn_for(self, kind: WorkKind, running: usize) -> Option<Duration> {
-        const LONGEST_TURN: Duration = Duration::from_secs(32);
-        let factor = 2u32.saturating_pow((running / self.short_places()) as u32);
-        kind.shortest_turn().map(|turn| turn.saturating_mul(factor).min(LONGEST_TURN))
+        let most_doublings = if self.is_overloaded { 6 } else { 3 };
+        let doublings = (running / self.short_places()).min(most_doublings);
+        kind.shortest_turn().map(|turn| turn * (1 << doublings))
     }
 
     /// How much work of this kind may run at once, with or without a place.

@@ -5,7 +5,7 @@ use super::*;
 use crate::{NextRun, Task, TaskActivity, TaskHealth};
 use tokio::time::sleep;
 
-const LIMITS: WorkLimits = WorkLimits { processors: 2, copies: 4 };
+const LIMITS: WorkLimits = WorkLimits { processors: 2, copies: 4, is_overloaded: false };
 const SEEDS: u64 = 60;
 
 /// A schedule under random load, with a record of its own to judge the schedule by.
@@ -25,7 +25,11 @@ impl Trial {
         Trial {
             seed,
             random: seed,
-            limits: WorkLimits { processors: 1 + seed as usize % 5, copies: 2 + seed as usize % 3 },
+            limits: WorkLimits {
+                processors: 1 + seed as usize % 5,
+                copies: 2 + seed as usize % 3,
+                is_overloaded: seed.is_multiple_of(2),
+            },
             schedule: WorkSchedule::default(),
             now: Duration::ZERO,
             waiting: BTreeMap::new(),
@@ -157,7 +161,7 @@ fn no_kind_starves_behind_work_that_keeps_coming_and_never_ends() {
 }
 
 /// Each start needs the whole machine for `work_ms`, and gets an equal share.
-fn most_starts_at_once(work_ms: f64) -> usize {
+fn most_starts_at_once(work_ms: f64, limits: WorkLimits) -> usize {
     const TICK_MS: u64 = 10;
     let mut schedule = WorkSchedule::default();
     for _ in 0..200 {
@@ -167,7 +171,7 @@ fn most_starts_at_once(work_ms: f64) -> usize {
     let mut most_at_once = 0;
     for now in (0..).map(|tick| Duration::from_millis(tick * TICK_MS)) {
         work_left_ms
-            .extend(std::iter::from_fn(|| schedule.admit_next(LIMITS, now)).map(|number| (number, work_ms)));
+            .extend(std::iter::from_fn(|| schedule.admit_next(limits, now)).map(|number| (number, work_ms)));
         if work_left_ms.is_empty() {
             break;
         }
@@ -183,10 +187,15 @@ fn most_starts_at_once(work_ms: f64) -> usize {
 
 #[test]
 fn starts_that_slow_each_other_down_do_not_pile_up() {
-    for (work_ms, limit) in [(500.0, 6), (4_000.0, 16)] {
-        let most_at_once = most_starts_at_once(work_ms);
+    for (work_ms, is_overloaded, limit) in [(500.0, false, 6), (4_000.0, true, 16)] {
+        let most_at_once = most_starts_at_once(work_ms, WorkLimits { is_overloaded, ..LIMITS });
         assert!(most_at_once <= limit, "{most_at_once} starts of {work_ms} ms");
     }
+}
+
+#[test]
+fn without_overload_many_slow_starts_delay_the_next_by_seconds() {
+    assert_eq!(LIMITS.turn_for(QuorumStart, 100), Some(Duration::from_secs(4)));
 }
 
 #[test]

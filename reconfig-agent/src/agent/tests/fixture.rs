@@ -576,7 +576,11 @@ impl World {
             pinned_session: Default::default(),
             long_read: Default::default(),
             available_memory: Default::default(),
-            work_queue: quorate_tasks::WorkQueue::new(quorate_tasks::WorkLimits { processors: 2, copies: 1 }),
+            work_queue: quorate_tasks::WorkQueue::new(quorate_tasks::WorkLimits {
+                processors: 2,
+                copies: 1,
+                is_overloaded: false,
+            }),
             scrub_pace: Default::default(),
             sleepers: Default::default(),
             written_wal: Default::default(),

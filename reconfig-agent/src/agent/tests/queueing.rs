@@ -79,7 +79,20 @@ async fn a_first_start_keeps_its_place_until_the_replica_streams() {
     world.look(None).await.unwrap().unwrap();
     let record = world.agent.map().databases[&world.replica.database].clone();
     for (is_streaming, running) in [(false, 1), (true, 0)] {
-        release_start_place(&world.replica, Some(&record), is_streaming);
+        release_start_place(&world.replica, Some(&record), is_streaming, false);
+        assert_eq!(world.agent.work_queue().load(WorkKind::QuorumStart).running, running);
+    }
+}
+
+#[tokio::test]
+async fn a_first_start_keeps_its_place_through_a_slow_election_only_under_overload() {
+    let world = World::new();
+    world.instance.set(PostmasterState::Down);
+    world.look(None).await.unwrap().unwrap();
+    let record = world.agent.map().databases[&world.replica.database].clone();
+    world.replica.state().start_place.as_mut().unwrap().1 -= std::time::Duration::from_secs(30);
+    for (is_overloaded, running) in [(true, 1), (false, 0)] {
+        release_start_place(&world.replica, Some(&record), false, is_overloaded);
         assert_eq!(world.agent.work_queue().load(WorkKind::QuorumStart).running, running);
     }
 }
