@@ -6,6 +6,7 @@
 
 use super::orphan;
 use parking_lot::Mutex;
+use quorate_tasks::Backoff;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -13,8 +14,8 @@ use tokio::time::{Instant, timeout};
 /// A process that has not answered by then spins, or its machine is of no use.
 const STARVED_LIMIT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(40);
-/// The pause after a look that found a lack of processors. A look reads a file for each of the instance's processes.
-const STARVED_LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Paces the looks while each finds a lack of processors. A look reads a file for each of the instance's processes.
+const LOOK_BACKOFF: Backoff = Backoff::new(LOOK_INTERVAL, Duration::from_millis(500));
 /// Of the postmaster's children that were born after a login began, one of the first so many is its backend.
 const CANDIDATES: usize = 3;
 
@@ -91,16 +92,17 @@ async fn wait<T>(
     mut is_ready_to_run: impl FnMut() -> bool,
 ) -> Option<T> {
     let (mut answer, began) = (std::pin::pin!(answer), Instant::now());
-    let (mut next_look, mut was_ready) = (limits.start.saturating_sub(LOOK_INTERVAL), true);
-    while began.elapsed() < limits.end {
-        if let Ok(answer) = timeout(next_look, &mut answer).await {
+    let (mut next_look, mut ready_looks) = (limits.start.saturating_sub(LOOK_INTERVAL), 1);
+    while let Some(left) = limits.end.checked_sub(began.elapsed()).filter(|left| !left.is_zero()) {
+        if let Ok(answer) = timeout(next_look.min(left), &mut answer).await {
             return Some(answer);
         }
-        let is_ready = is_ready_to_run();
-        if !is_ready && !was_ready {
-            break;
-        }
-        (next_look, was_ready) = (if is_ready { STARVED_LOOK_INTERVAL } else { LOOK_INTERVAL }, is_ready);
+        ready_looks = match is_ready_to_run() {
+            true => ready_looks + 1,
+            false if ready_looks > 0 => 0,
+            false => break,
+        };
+        next_look = LOOK_BACKOFF.delay_after(ready_looks);
     }
     None
 }
@@ -133,14 +135,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_starved_instance_is_looked_at_twice_a_second() {
-        let mut looks = 0;
-        let is_starved = || {
-            looks += 1;
-            true
-        };
-        wait(Duration::from_secs(1)..Duration::from_secs(10), pending::<()>(), is_starved).await;
-        assert_eq!(looks, 20);
+    async fn looks_become_rare_only_while_all_of_them_find_a_lack_of_processors() {
+        for (is_always_starved, expected) in [(true, 20..25), (false, 200..250)] {
+            let (mut looks, began) = (0, Instant::now());
+            let is_starved = || {
+                looks += 1;
+                is_always_starved || looks % 2 == 0
+            };
+            wait(Duration::from_secs(1)..STARVED_LIMIT, pending::<()>(), is_starved).await;
+            assert!(expected.contains(&looks), "{looks}");
+            assert_eq!(began.elapsed(), STARVED_LIMIT);
+        }
     }
 
     #[test]
