@@ -22,6 +22,9 @@ const SLOW_FLUSH: Duration = Duration::from_millis(250);
 const STARVED_GRACE: Duration = Duration::from_secs(10);
 /// A primary gets this much longer while most nodes are slow.
 const OVERLOAD_GRACE: Duration = Duration::from_secs(30);
+/// Each check of a tunnel comes this much later while most nodes are slow. Its reconnect would cut a stream that is
+/// still opening, and start two more processes.
+const OVERLOAD_CHECK_DELAY: Duration = Duration::from_secs(10);
 /// A primary gets this much longer before it opens, because its standbys first change their timeline.
 const CLOSED_GRACE: Duration = Duration::from_secs(3);
 
@@ -100,8 +103,8 @@ impl Agent {
         let was_stalled = meter.reading().is_stalled;
         meter.observe(&sample, now, is_excused);
         let reading = meter.reading();
-        // Under overload, a reconnect would cut streams that are still opening, and start two more processes.
-        let checks = meter.take_due_checks(now, if is_overloaded { STARVED_GRACE } else { Duration::ZERO });
+        let checks =
+            meter.take_due_checks(now, if is_overloaded { OVERLOAD_CHECK_DELAY } else { Duration::ZERO });
         drop(progress);
         if reading.is_stalled != was_stalled {
             self.0.changed.notify_one();

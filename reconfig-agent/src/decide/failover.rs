@@ -36,7 +36,7 @@ pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     if !is_mine(view, database, progress) {
         return take_over(view, database);
     }
-    // After a power cut, hundreds of replicas wait for their start. They have no position to ask for again.
+    // A queued replica has no position, so its fence is not repeated. After a power cut there are hundreds.
     let is_queued = |r: ReplicaId| view.report(r).is_some_and(|report| report.details.is_queued);
     let mut acts: Vec<Decision> = database
         .copies()

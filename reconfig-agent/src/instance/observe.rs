@@ -66,8 +66,7 @@ struct Size {
     asked: Option<(Instant, Lsn)>,
 }
 
-/// The highest timeline that replay was seen on since the start, and where replay was just before that, if known.
-/// Neither goes back.
+/// The timeline that replay was last seen on since the start, and the end of replay when it was asked, if known.
 #[derive(Default)]
 pub struct TimelineCache(Mutex<(Timeline, Option<Lsn>)>);
 
@@ -192,7 +191,7 @@ impl Inner {
         let (receive_lsn, replay_lsn) = (row.maybe(4)?, row.maybe(5)?);
         let (flush_lsn, timeline) = if in_recovery {
             let farthest = self.backlog.at_least(receive_lsn.max(replay_lsn).unwrap_or_default());
-            (farthest, self.timeline_at(replay_lsn).await?)
+            (farthest, self.cached_timeline(replay_lsn).await?)
         } else {
             (row.lsn(6)?, timeline_of(&row, 7)?)
         };

@@ -173,12 +173,12 @@ impl Inner {
     /// An unfinished promotion may have put its timeline into files but not into a record. The highest is
     /// returned then, so that the replica counts as divergent.
     pub async fn replayed_timeline(self: &Arc<Self>) -> Result<Timeline, InstanceError> {
-        self.timeline_at(None).await
+        self.cached_timeline(None).await
     }
 
     /// Like [`Inner::replayed_timeline`], for a caller that has just read the end of replay. Each query starts a
     /// process, so it is not repeated while replay stands there.
-    pub async fn timeline_at(self: &Arc<Self>, replayed: Option<Lsn>) -> Result<Timeline, InstanceError> {
+    pub async fn cached_timeline(self: &Arc<Self>, replayed: Option<Lsn>) -> Result<Timeline, InstanceError> {
         let (highest, mid_promotion) = self.timeline_in_files().await?;
         if mid_promotion || self.timeline.seen() == highest {
             return Ok(highest);

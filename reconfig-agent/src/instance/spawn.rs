@@ -61,7 +61,7 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
             if rustix::process::getppid() != Some(daemon) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
-            // The thread that forks has a raised priority.
+            // Drops the raised priority of the thread that forks.
             let _ = rustix::process::setpriority_process(None, nice);
             // The daemon's allocator turns them off, and children inherit that.
             let _ = rustix::thread::disable_transparent_huge_pages(false);

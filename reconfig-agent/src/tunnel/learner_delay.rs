@@ -6,7 +6,7 @@
 //! Safety does not depend on this, because learners never count (safety:only-voters-count). So the delay is
 //! skipped where it could block progress. A base backup needs its WAL to finish. And when too few voters
 //! stream, or they acknowledge nothing for [`LIMIT`], the learner is needed to replace them. The first WAL of
-//! a stream is never delayed, because a learner reports that it streams, and can become a voter, only after that.
+//! a stream is never delayed, because a learner can become a voter only after its stream's first message.
 
 use quorate_model::Lsn;
 use std::time::Duration;
