@@ -290,13 +290,18 @@ async fn samples_of_a_standby_that_waits_for_a_timeline_start_one_walsender_and_
     client.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     eventually("the reload", async || value(&client, "SHOW log_replication_commands").await == "on").await;
     std::fs::write(standby.paths().data.join("pg_wal/00000003.history"), "1\t0/1\tx\n").unwrap();
-    for _ in 0..10 {
-        assert_eq!(standby.progress().await.unwrap().timeline, Timeline(1));
+    const ROUNDS: usize = 10;
+    for _ in 0..ROUNDS {
+        standby.inner.timeline.clear();
+        for _ in 0..3 {
+            assert_eq!(standby.progress().await.unwrap().timeline, Timeline(1));
+        }
     }
     stop(&standby).await;
     let log = std::fs::read_to_string(&standby.paths().log).unwrap();
-    assert_eq!(log.matches("command: IDENTIFY_SYSTEM").count(), 1, "{log}");
-    assert!(!log.contains("connection to client lost"), "{log}");
+    let counts =
+        ["command: IDENTIFY_SYSTEM", "Broken pipe", "reset by peer"].map(|text| log.matches(text).count());
+    assert_eq!(counts, [ROUNDS, 0, 0], "{log}");
 }
 
 /// The new timeline is in a history file but in no record, and must still be reported.
