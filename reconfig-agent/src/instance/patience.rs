@@ -92,7 +92,8 @@ async fn wait<T>(
     mut is_ready_to_run: impl FnMut() -> bool,
 ) -> Option<T> {
     let (mut answer, began) = (std::pin::pin!(answer), Instant::now());
-    let (mut next_look, mut ready_looks) = (limits.start.saturating_sub(LOOK_INTERVAL), 1);
+    let mut next_look = limits.start.saturating_sub(LOOK_INTERVAL);
+    let mut ready_looks = 1;
     while let Some(left) = limits.end.checked_sub(began.elapsed()).filter(|left| !left.is_zero()) {
         if let Ok(answer) = timeout(next_look.min(left), &mut answer).await {
             return Some(answer);
@@ -137,7 +138,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn looks_become_rare_only_while_all_of_them_find_a_lack_of_processors() {
         for (is_always_starved, expected) in [(true, 20..25), (false, 200..250)] {
-            let (mut looks, began) = (0, Instant::now());
+            let began = Instant::now();
+            let mut looks = 0;
             let is_starved = || {
                 looks += 1;
                 is_always_starved || looks % 2 == 0

@@ -47,7 +47,8 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
     if let Some((uid, gid)) = user.switch() {
         command.uid(uid).gid(gid);
     }
-    let (daemon, nice) = (rustix::process::getpid(), usual_nice());
+    let daemon = rustix::process::getpid();
+    let nice = usual_nice();
     // SAFETY: between fork and exec the closure makes system calls only and touches no lock and no heap. It runs
     // after the change of user, which would have cleared the death signal.
     unsafe {
